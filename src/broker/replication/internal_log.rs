@@ -86,7 +86,9 @@ impl ShardLog for InternalLog {
                 return Err(coordinator::AppendError::TooLarge);
             }
             let carrier = Carrier { bytes: batches.iter().map(Bytes::len).sum(), memory: None };
-            let (epoch, acks, origin) = (self.leader_epoch, Acks::All, Origin::Coordinator);
+            let epoch = self.leader_epoch;
+            let acks = Acks::All;
+            let origin = Origin::Coordinator;
             let outcome = self.partition.append_in(epoch, batches, carrier, acks, origin);
             match outcome.await {
                 Ok(Ok(_)) => Ok(()),

@@ -61,7 +61,8 @@ impl IsrLog {
 }
 
 fn log(node: NodeId, change: IsrChange, changes: &Changes) {
-    let (partitions, (topic, index)) = (changes.count, &changes.first);
+    let partitions = changes.count;
+    let (topic, index) = &changes.first;
     let first = format!("{topic}-{index}");
     let cause = match change {
         IsrChange::Joined => return info!(%node, partitions, first, "a node joined the ISR"),

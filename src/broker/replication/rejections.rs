@@ -90,7 +90,8 @@ impl Rejections {
     /// Records that the producer will send this batch again.
     pub(super) fn rejected(&self, to: Destination<'_>, batch: &[u8], now_ms: u64) {
         let Some(header) = idempotent(batch) else { return };
-        let (sequence, until_ms) = (header.base_sequence, now_ms + IN_FLIGHT_MS);
+        let sequence = header.base_sequence;
+        let until_ms = now_ms + IN_FLIGHT_MS;
         // The id is preferred, because it does not carry over to a re-created topic.
         let [by_id, by_name] = to.keys(&header);
         let key = if to.id.topic == TopicId::NONE { by_name } else { by_id };

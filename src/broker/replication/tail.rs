@@ -130,7 +130,9 @@ impl Tail {
     /// batch. `None` if the tail has no batch that starts at `from`.
     pub(super) fn read(&self, from: Offset, max_bytes: usize) -> Option<(Vec<Bytes>, Offset)> {
         let at = self.batches.partition_point(|kept| kept.base < from);
-        let (mut parts, mut end, mut bytes) = (Vec::new(), from, 0);
+        let mut parts = Vec::new();
+        let mut end = from;
+        let mut bytes = 0;
         for kept in self.batches.range(at..) {
             if bytes > 0 && bytes + kept.size_bytes() > max_bytes {
                 break;

@@ -184,7 +184,8 @@ impl ArrivalsReply {
             return Ok(None);
         }
         let mut frame = Frame::new(frame.clone())?;
-        let (session, body) = (frame.session()?, frame.rest());
+        let session = frame.session()?;
+        let body = frame.rest();
         let mut rest = &body[..];
         match Arrivals::decode(&mut rest) {
             Some(arrivals) if rest.is_empty() => Ok(Some(Self(session, arrivals))),

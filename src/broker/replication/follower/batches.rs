@@ -76,7 +76,8 @@ pub(super) fn check(
         {
             return Err(BatchError::Count { count, last_offset_delta }.into());
         }
-        let (base_offset, epoch) = (batch.base_offset(), batch.leader_epoch());
+        let base_offset = batch.base_offset();
+        let epoch = batch.leader_epoch();
         // Only the first batch of an empty log may start early: the leader's log start offset can
         // be inside it.
         if base_offset < checked.end {

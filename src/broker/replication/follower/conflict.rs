@@ -54,7 +54,8 @@ impl Follower {
         leader_end: Option<Offset>,
         now_ms: u64,
     ) {
-        let (truncation, dropped) = (truncation(to), to..self.high_watermark);
+        let truncation = truncation(to);
+        let dropped = to..self.high_watermark;
         // A log from before the last unclean election must yield, because that election accepted
         // the loss of its committed records.
         if dropped.is_empty() || self.unclean_epoch.is_none_or(|epoch| self.last_epoch < epoch) {

@@ -47,7 +47,8 @@ impl Follower {
     /// after all actions have been carried out.
     pub fn poll_checkpoint(&mut self) -> Option<LogStartCheckpoint> {
         let State::Following(session) = self.state else { return None };
-        let (state, offset) = (&mut self.log_start, self.log_start_offset);
+        let state = &mut self.log_start;
+        let offset = self.log_start_offset;
         // A queued action may be the one that raises the log's own start offset. A checkpoint
         // before it would store less than `offset`.
         if offset <= state.stored || state.in_flight.is_some() || !self.actions.is_empty() {

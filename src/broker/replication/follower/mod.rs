@@ -545,7 +545,8 @@ impl Follower {
 
     fn cut(&mut self, action: Action) {
         self.state = State::Cutting;
-        (self.conflict, self.ahead_from) = (None, None);
+        self.conflict = None;
+        self.ahead_from = None;
         // The flush in flight may cover offsets that will get other records.
         self.flush = None;
         self.actions.push_back(action);

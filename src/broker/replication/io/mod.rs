@@ -152,7 +152,8 @@ impl Partitions {
         measure: fn(&LogDirectory) -> Option<Space>,
     ) -> Vec<(Arc<LogDirectory>, Option<Space>)> {
         let query = |(io, directory): (&Arc<DirectoryIo>, &Arc<LogDirectory>)| {
-            let (io, directory) = (Arc::clone(io), Arc::clone(directory));
+            let io = Arc::clone(io);
+            let directory = Arc::clone(directory);
             async move {
                 let queried = Arc::clone(&directory);
                 let space = io.space_queries.try_run(&io.read, move || measure(&queried)).await;
@@ -178,7 +179,8 @@ impl Partitions {
         self.shared.io.iter().map(|io| {
             // The watchdog calls this from the control runtime, which must not wait for a data
             // thread.
-            let write = io.queues.try_lock().map_or(Some(u64::MAX), |it| it.oldest_job_number());
+            let write =
+                io.queues.try_lock().map_or(Some(u64::MAX), |queues| queues.oldest_job_number());
             (write, io.read.progress())
         })
     }
@@ -252,7 +254,8 @@ impl Partitions {
             if io.has_journal.swap(true, Ordering::Relaxed) {
                 continue;
             }
-            let (directory, bytes) = (Arc::clone(directory), self.config.node.journal_bytes());
+            let directory = Arc::clone(directory);
+            let bytes = self.config.node.journal_bytes();
             let (high, low) = self.config.incarnation.as_u64_pair();
             let memory = BudgetConfig::resolve(self.config.node.layers(&(), &()));
             let buffer_bytes = memory_scale(&memory) * BUFFER_UNIT_BYTES / self.shared.io.len();

@@ -142,8 +142,8 @@ impl DirectoryIo {
         let next =
             ended.and_then(|(own, _)| due.iter().rposition(|job| is_sync(*job) == is_sync(own)));
         for ((index, job), number) in due.into_iter().enumerate().zip(first_number..) {
-            let (io, pool) =
-                (Arc::clone(self), if is_sync(job) { &self.flush } else { &self.write });
+            let io = Arc::clone(self);
+            let pool = if is_sync(job) { &self.flush } else { &self.write };
             let run = move || match job {
                 Job::Append => io.append(number),
                 Job::Commit => io.commit(number),
@@ -186,7 +186,8 @@ impl DirectoryIo {
     }
 
     fn commit(self: &Arc<Self>, number: u64) {
-        let (started, requests) = (Instant::now(), std::mem::take(&mut self.queues.lock().commits));
+        let started = Instant::now();
+        let requests = std::mem::take(&mut self.queues.lock().commits);
         self.note_flush_started(&requests);
         let logs: Vec<_> = requests.iter().map(FlushRequest::log).collect();
         let committed = self.directory.upgrade().map_or(Ok(Vec::new()), |directory| {
@@ -198,7 +199,8 @@ impl DirectoryIo {
             committed
         });
         self.stages.journal.record(started.elapsed());
-        let (mut rejected, batch) = (Vec::new(), Batch::start());
+        let mut rejected = Vec::new();
+        let batch = Batch::start();
         for (index, request) in requests.into_iter().enumerate() {
             match &committed {
                 Ok(is_durable) if is_durable.get(index) == Some(&true) => request.complete(Ok(())),

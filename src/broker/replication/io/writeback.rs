@@ -108,7 +108,8 @@ impl DirectoryIo {
     async fn free_retired(self: &Arc<Self>) -> bool {
         let Some(directory) = self.directory.upgrade() else { return false };
         let Ok(logs) = self.flush.run(move || directory.retired_logs()).await else { return false };
-        let fill = || self.directory.upgrade().map_or(100, |it| it.journal_fill_percent());
+        let fill =
+            || self.directory.upgrade().map_or(100, |directory| directory.journal_fill_percent());
         let count = logs.len() as u64;
         let is_gradual = self.policy.lock().plan().writeback_bytes.is_some();
         for (done, log) in (0..).zip(logs).filter(|_| is_gradual) {
@@ -146,7 +147,8 @@ impl DirectoryIo {
     async fn reclaim(self: &Arc<Self>) -> bool {
         let io = Arc::clone(self);
         let reclaim = move || {
-            let (started, directory) = (Instant::now(), io.directory.upgrade()?);
+            let started = Instant::now();
+            let directory = io.directory.upgrade()?;
             // A failure takes the directory offline, which logs it, unless it only lacks space.
             directory.reclaim_retired_journal().ok()?;
             io.stages.writeback.record(started.elapsed());

@@ -63,8 +63,8 @@ impl Leader {
             // metadata has removed it.
             let maximal = &isr | &self.registration.isr;
             let isr = isr.into_iter().map(|node| (node, self.joins_as(node))).collect();
-            let (state, at_large) = (State::Ask(now_ms), false);
-            self.pending = Some(Pending { isr, maximal, state, at_large });
+            let state = State::Ask(now_ms);
+            self.pending = Some(Pending { isr, maximal, state, at_large: false });
             self.check_invariants();
         }
         let pending = self.pending.as_mut()?;
@@ -145,8 +145,8 @@ impl Leader {
 
     /// Whether this leader is slow, and has requested an ISR without itself.
     pub(crate) fn resigns_as_slow(&self) -> bool {
-        self.pace.is_slow(self.now_ms)
-            && self.pending.as_ref().is_some_and(|it| !it.isr.contains_key(&self.config.node))
+        let omits_leader = |pending: &Pending| !pending.isr.contains_key(&self.config.node);
+        self.pace.is_slow(self.now_ms) && self.pending.as_ref().is_some_and(omits_leader)
     }
 
     pub(super) fn next_question_ms(&self) -> Option<u64> {

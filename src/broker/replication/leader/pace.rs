@@ -175,7 +175,8 @@ impl Pace {
     }
 
     pub(super) const fn handle_joined(&mut self, now_ms: u64) {
-        (self.joined_ms, self.debt_ms) = (now_ms, 0);
+        self.joined_ms = now_ms;
+        self.debt_ms = 0;
     }
 
     /// The replica has left the ISR. Its repeated fencing counts too, because the controller cannot

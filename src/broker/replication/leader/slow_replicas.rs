@@ -106,7 +106,8 @@ impl Leader {
     pub(crate) fn is_cut_from_quorum(&self, lost: usize) -> bool {
         let active =
             self.followers.keys().filter(|node| self.registration.active.contains_key(node));
-        let (followers, quorum) = (active.count(), self.quorum());
+        let followers = active.count();
+        let quorum = self.quorum();
         // The second term is `followers + 1 - lost < quorum`, without a subtraction that could
         // overflow.
         followers >= quorum && followers + 1 < quorum + lost

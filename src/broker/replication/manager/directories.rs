@@ -207,7 +207,8 @@ impl Partitions {
     /// The directory of that id, unless it has failed.
     pub(crate) fn working_directory(&self, id: Option<DirectoryId>) -> Option<&Arc<LogDirectory>> {
         let id = id?;
-        self.working_directories().find(|one| one.meta().is_some_and(|it| it.directory_id == id))
+        self.working_directories()
+            .find(|one| one.meta().is_some_and(|meta| meta.directory_id == id))
     }
 
     /// The directory that holds the replica.

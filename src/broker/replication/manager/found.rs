@@ -37,7 +37,8 @@ impl Partitions {
         } else {
             Redundancy::Replicated
         };
-        let lacks_journal = partition.and_then(|it| it.directory(node)).is_some_and(|former| {
+        let assigned = partition.and_then(|partition| partition.directory(node));
+        let lacks_journal = assigned.is_some_and(|former| {
             let was_online = image.broker(node).is_some_and(|broker| broker.has_online(former));
             directory.is_unexpected(name)
                 && self.has_lost(image, former)

@@ -128,7 +128,9 @@ pub fn log_report(
     high_watermark: Offset,
     flushes: bool,
 ) -> LogReport {
-    let (start, end, lost_tail) = (log.log_start_offset(), log.log_end_offset(), log.lost_tail());
+    let start = log.log_start_offset();
+    let end = log.log_end_offset();
+    let lost_tail = log.lost_tail();
     let mut epochs = log.leader_epochs();
     // An epoch without records must not raise this log's rank in the election.
     epochs.retain(|one| one.start_offset < end);

@@ -122,7 +122,8 @@ impl Partitions {
         let lag_ms = config.broker().replica_lag_time_max_ms;
         let throttles = Throttles::new(&config.metrics);
         let directories = config.directories.iter().enumerate();
-        let (blocking, stages) = (&config.blocking, &config.metrics.stages);
+        let blocking = &config.blocking;
+        let stages = &config.metrics.stages;
         let io = directories.map(|(index, one)| DirectoryIo::new(index, one, blocking, stages));
         let shared = Shared {
             node: config.node.node_id,
@@ -351,7 +352,8 @@ impl Partitions {
     pub async fn shut_down(self: &Arc<Self>) -> Result<(), BlockingStopped> {
         self.rest_all();
         let close = |directory: &Arc<LogDirectory>| {
-            let (partitions, closed) = (Arc::clone(self), Arc::clone(directory));
+            let partitions = Arc::clone(self);
+            let closed = Arc::clone(directory);
             self.io_of(directory).background.run(move || partitions.close_directory(&closed))
         };
         let closing: Vec<_> = self.working_directories().map(close).collect();

@@ -210,8 +210,10 @@ impl Partitions {
             // The offline directory may have a copy of this log too.
             return Err(self.offline_directory());
         }
-        let (of, to_begin) = (partition.log(), Arc::clone(to));
-        let (config, now_ms) = (of.config(), self.config.clock.wall_ms());
+        let of = partition.log();
+        let to_begin = Arc::clone(to);
+        let config = of.config();
+        let now_ms = self.config.clock.wall_ms();
         let begin = move || to_begin.begin_future(&of, config, now_ms);
         let future = self.io_of(to).background.run(begin).await??;
         info!(
@@ -272,7 +274,8 @@ impl Partitions {
         gone: &BTreeSet<TopicPartition>,
         wait: Duration,
     ) -> Result<BTreeSet<TopicPartition>, BlockingStopped> {
-        let (deadline, mut moving) = (Instant::now() + wait, BTreeSet::new());
+        let deadline = Instant::now() + wait;
+        let mut moving = BTreeSet::new();
         for one in self.moves().iter().filter(|one| gone.contains(&one.partition.id())) {
             let Ok(_busy) = timeout_at(deadline, one.busy.lock()).await else {
                 moving.insert(one.partition.id());
@@ -306,7 +309,8 @@ impl Partitions {
         if turn.is_none() {
             return Ok(Stepped::Waits);
         }
-        let (future, now_ms) = (Arc::clone(&one.future), self.config.clock.wall_ms());
+        let future = Arc::clone(&one.future);
+        let now_ms = self.config.clock.wall_ms();
         let to = Arc::clone(&one.to);
         let copy = move || {
             let copied = ottla_log::copy(&source, &future, STEP_BYTES, now_ms)?;
@@ -432,7 +436,8 @@ impl Partitions {
                     continue;
                 }
                 let is_there = to.log(topic, index).is_some();
-                let (config, now_ms) = (config(topic), self.config.clock.wall_ms());
+                let config = config(topic);
+                let now_ms = self.config.clock.wall_ms();
                 let open = Arc::clone(to);
                 let wanted = partition.filter(|_| !is_there);
                 let source = wanted.as_ref().map(|partition| partition.log());
@@ -475,10 +480,12 @@ impl Partitions {
             }
             // A log can be marked as moved before its copy has taken over. It is then still in use.
             let elsewhere = left.iter().filter(|one| {
-                one.has_moved(topic, id.partition) && one.meta().map(|it| it.directory_id) != said
+                one.has_moved(topic, id.partition)
+                    && one.meta().map(|meta| meta.directory_id) != said
             });
             for directory in elsewhere {
-                let (own, name) = (Arc::clone(directory), format!("{topic}-{}", id.partition));
+                let own = Arc::clone(directory);
+                let name = format!("{topic}-{}", id.partition);
                 let remove = move || remove_left(&own, &name);
                 self.remove_logs(directory, [name_of(&partition)].into(), remove).await?;
             }
@@ -517,7 +524,8 @@ impl Partitions {
             let here = gone.iter().filter(|(one, _)| Arc::ptr_eq(one, directory));
             let names: Vec<String> = here.map(|(_, name)| name.clone()).collect();
             if !names.is_empty() {
-                let (pool, directory) = (&self.io_of(directory).background, Arc::clone(directory));
+                let pool = &self.io_of(directory).background;
+                let directory = Arc::clone(directory);
                 pool.run(move || names.iter().for_each(|name| remove_left(&directory, name)))
                     .await?;
             }

@@ -111,7 +111,8 @@ impl Partitions {
     /// Removes the overdue jobs that have finished. Returns their outcomes for the replicas
     /// that this node still has.
     pub(super) async fn finish_overdue(&self) -> Result<Vec<Creation>, BlockingStopped> {
-        let (mut finished, mut created) = (Vec::new(), Vec::new());
+        let mut finished = Vec::new();
+        let mut created = Vec::new();
         self.overdue.jobs.lock().retain_mut(|job| {
             let Some(outcome) = (&mut job.outcome).now_or_never() else {
                 // It may never return from a directory that has failed, and can change nothing there.
@@ -133,7 +134,8 @@ impl Partitions {
             }
             let directory = self.directories().iter().find(|one| one.disk_id() == disk);
             if let Some(directory) = directory.filter(|_| !abandoned.is_empty()) {
-                let (own, names) = (Arc::clone(directory), abandoned.clone());
+                let own = Arc::clone(directory);
+                let names = abandoned.clone();
                 self.remove_logs(directory, abandoned, move || delete_named(&own, &names)).await?;
             }
         }

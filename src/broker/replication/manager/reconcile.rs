@@ -120,7 +120,8 @@ impl Partitions {
     ) -> Result<(), OpenError> {
         let configs = TopicConfigs::new(&self.config.node, image);
         let node = self.config.node.node_id;
-        let (mut changed, mut deleted) = (Vec::new(), HashSet::default());
+        let mut changed = Vec::new();
+        let mut deleted = HashSet::default();
         for (topic, change) in delta.topics() {
             if change.deleted {
                 deleted.insert(*topic);
@@ -225,7 +226,8 @@ impl Partitions {
         // The setting may exceed the directory's background threads.
         let pool = self.io_of(directory).background.sibling("recovery", threads);
         let load = |chunk: Vec<FoundLog>| {
-            let (directories, directory) = (std::slice::from_ref(directory), Arc::clone(directory));
+            let directories = std::slice::from_ref(directory);
+            let directory = Arc::clone(directory);
             with_space(&pool, directories, move || {
                 let opened = chunk.len();
                 for found in chunk {
@@ -284,7 +286,8 @@ impl Partitions {
             let Some(registered) = topic.partition(id.partition) else { continue };
             let Some(directory) = registered.directory(node) else { continue };
             let is_only = *registered.replicas == [node] && self.has_lost(image, directory);
-            let (topic, config) = (Arc::clone(&topic.name), configs.log(&topic.name));
+            let config = configs.log(&topic.name);
+            let topic = Arc::clone(&topic.name);
             // The overdue job may still create or delete a log of this name.
             if self.overdue.uses_name(&(Arc::clone(&topic), id.partition)) {
                 self.postpone_for_slow_disk(id);
@@ -363,7 +366,8 @@ impl Partitions {
                 }
             }
             Ok((log, high_watermark)) => {
-                let (config, shared) = (configs.topic(&topic), Arc::clone(&self.shared));
+                let config = configs.topic(&topic);
+                let shared = Arc::clone(&self.shared);
                 self.offline.write().remove(&id);
                 self.postponed.lock().remove(&id);
                 let partition = Partition::new(id, topic, log, high_watermark, config, shared);
@@ -477,7 +481,8 @@ impl Partitions {
             };
             let gone: Vec<_> = gone.iter().filter(has_files).cloned().collect();
             if !gone.is_empty() {
-                let (names, own) = (gone.iter().map(|one| name_of(one)), Arc::clone(directory));
+                let names = gone.iter().map(|one| name_of(one));
+                let own = Arc::clone(directory);
                 let names = names.collect();
                 deletions
                     .push(self.remove_logs(directory, names, move || delete_logs(&own, &gone)));

@@ -138,7 +138,8 @@ impl Partitions {
         spaces: Vec<(Arc<LogDirectory>, Option<Space>)>,
     ) -> Vec<(TopicPartition, DirectoryId)> {
         let room = |(directory, volume): (Arc<LogDirectory>, Option<Space>)| {
-            let (volume, meta) = (volume?, directory.meta()?);
+            let volume = volume?;
+            let meta = directory.meta()?;
             Some(Room { directory: meta.directory_id, bytes: volume.room_bytes(), volume })
         };
         let mut rooms: Vec<Room> = spaces.into_iter().filter_map(room).collect();

@@ -71,12 +71,14 @@ impl Partitions {
                 kept.map(|reason| (Arc::clone(&log), reason)),
             ));
         }
-        let (pool, directories) = (&self.io_of(directory).background, [Arc::clone(directory)]);
+        let pool = &self.io_of(directory).background;
+        let directories = [Arc::clone(directory)];
         let directory = Arc::clone(directory);
         let put_away = move || {
             // A failure takes the directory offline and is logged there.
             drop(directory.finish_claims());
-            let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+            let mut deleted = Vec::new();
+            let mut errors = Vec::new();
             for (topic, partition, kept) in &strays {
                 if let Some((log, reason)) = kept {
                     warn!(
@@ -126,7 +128,7 @@ impl Partitions {
                 });
                 let assigned = partition.and_then(|partition| partition.directory(node));
                 let is_assigned =
-                    |one: &LogDirectory| one.meta().map(|it| it.directory_id) == assigned;
+                    |one: &LogDirectory| one.meta().map(|meta| meta.directory_id) == assigned;
                 let is_only = partition.is_some_and(|partition| *partition.replicas == [node]);
                 let is_kept = if is_only && is_stand_in(&log, &of) != is_stand_in(&of, &log) {
                     is_stand_in(&of, &log)
@@ -148,8 +150,8 @@ impl Partitions {
             }
         }
         for ((directory, log), inherited) in aside {
-            let (pool, directories) =
-                (&self.io_of(&directory).background, [Arc::clone(&directory)]);
+            let pool = &self.io_of(&directory).background;
+            let directories = [Arc::clone(&directory)];
             let set_aside = move || {
                 let location = directory.location();
                 warn!(
@@ -188,7 +190,8 @@ impl Partitions {
             });
             let names: Vec<_> = obsolete.map(|(name, _)| name).collect();
             if !names.is_empty() {
-                let (pool, directory) = (&self.io_of(directory).background, Arc::clone(directory));
+                let pool = &self.io_of(directory).background;
+                let directory = Arc::clone(directory);
                 // A failure takes the directory offline and is logged there.
                 pool.run(move || drop(directory.release(names))).await?;
             }
@@ -200,7 +203,8 @@ impl Partitions {
 /// Whether `log` was re-created for a missing `original`, and has accepted no records of its own since.
 fn is_stand_in(log: &Log, original: &Log) -> bool {
     let start = log.log_start_offset();
-    let lacks_start = log.damaged_ranges().first().is_some_and(|it| it.offsets.start == start);
+    let lacks_start =
+        log.damaged_ranges().first().is_some_and(|range| range.offsets.start == start);
     let is_unused = log.lost_tail().is_some() || log.log_end_offset() == original.log_end_offset();
     log.log_end_offset().0 == 0 || (lacks_start && is_unused && !original.is_damaged())
 }

@@ -206,8 +206,8 @@ impl Partition {
         if !inner.held {
             let leader_epoch = inner.role.leader().map(Leader::leader_epoch);
             let is_new_leader = self.shared.now_ms() < inner.new_leader_until_ms;
-            let (mut pending, config) =
-                (std::mem::take(&mut inner.pending), Arc::clone(&inner.config));
+            let mut pending = std::mem::take(&mut inner.pending);
+            let config = Arc::clone(&inner.config);
             led_bytes = pending.iter().map(PendingAppend::size_bytes).sum();
             // The replies stay under the lock, where `fail_hung` can reach them if the write hangs.
             inner.replies_in_write.extend(pending.iter_mut().filter_map(|one| one.reply.take()));
@@ -248,7 +248,8 @@ impl Partition {
         is_new_leader: bool,
         config: &TopicConfig,
     ) -> Outcomes {
-        let (rejections, to) = (&self.shared.rejections, self.destination());
+        let rejections = &self.shared.rejections;
+        let to = self.destination();
         let now_ms = self.shared.now_ms();
         let may_overtake = |append: &PendingAppend| {
             append.origin == Origin::Client

@@ -439,7 +439,8 @@ impl Partition {
                     None => None,
                 };
                 read.records = slice.map(|slice| self.records(slice, copy, is_fresh));
-                (read.is_cut, read.needs_disk) = (is_cut, read.records.is_none());
+                read.is_cut = is_cut;
+                read.needs_disk = read.records.is_none();
             }
         }
         Ok(read)

@@ -118,7 +118,8 @@ impl Partition {
     }
 
     pub(super) fn request_flush(self: &Arc<Self>, follower_number: Option<u64>) {
-        let (partition, requested) = (Arc::clone(self), Instant::now());
+        let partition = Arc::clone(self);
+        let requested = Instant::now();
         FlushRequest { partition, follower_number, requested }.schedule();
     }
 

@@ -138,7 +138,8 @@ impl Partition {
             if let Err(error) = taken
                 && let Some(more) = self.shared.misfits.permits()
             {
-                let (log, leader) = (self.log(), following.leader);
+                let log = self.log();
+                let leader = following.leader;
                 let log = log.name();
                 let remedy = "if this persists, the leader's log is corrupt: \
                               move leadership to another replica";
@@ -239,7 +240,8 @@ impl Partition {
         // writers and the next role out.
         let outcome = MutexGuard::unlocked(&mut inner, move || {
             self.log().admit(writer, bytes)?;
-            let (origin, now_ms) = (Origin::Replication, self.shared.clock.wall_ms());
+            let origin = Origin::Replication;
+            let now_ms = self.shared.clock.wall_ms();
             let how = Append { origin, leader_epoch, log_append_time_ms: None, now_ms };
             self.log().append_batches(&batches, how, !is_in_sync).map(drop)
         });
@@ -368,7 +370,8 @@ impl Partition {
             return self.give_up(inner);
         }
         let Role::Following(following) = &inner.role else { return };
-        let (log, leader) = (self.log(), following.leader);
+        let log = self.log();
+        let leader = following.leader;
         let log = log.name();
         let pause_ms = if space::lacks_space(&error) {
             self.shared.metrics.count_lack_of_space(Origin::Replication);
@@ -386,7 +389,8 @@ impl Partition {
         // The core's offsets assume that the change succeeded. A new core takes them from the log,
         // and the queued actions are dropped with the old one.
         following.end();
-        let (leader_epoch, broker_epoch) = (following.core.leader_epoch(), following.broker_epoch);
+        let leader_epoch = following.core.leader_epoch();
+        let broker_epoch = following.broker_epoch;
         let from_ms = self.shared.now_ms() + pause_ms;
         self.follow(inner, leader, leader_epoch, broker_epoch, from_ms);
     }

@@ -21,7 +21,8 @@ impl Partition {
     /// Leader epochs that end after `from`. Below each offset, this log matches that of the epoch's
     /// leader.
     pub fn history(&self, from: Offset) -> Vec<(LeaderEpoch, Offset)> {
-        let (log, confirmed) = (self.log(), self.confirmed_epoch());
+        let log = self.log();
+        let confirmed = self.confirmed_epoch();
         let (epochs, log_end) = log.epochs_and_end();
         let ends = epochs.iter().skip(1).map(|next| next.start_offset).chain([log_end]);
         let spans = epochs.iter().map(|start| start.epoch).zip(ends);

@@ -105,7 +105,9 @@ impl<'a> LogRead<'a> {
     /// Reads on the directory's read threads.
     pub(crate) async fn run(self) -> FinishedRead<'a> {
         let partition = Arc::clone(&self.partition);
-        let (from, end, max_bytes) = (self.pushing.from, self.end, self.permit.max_bytes());
+        let from = self.pushing.from;
+        let end = self.end;
+        let max_bytes = self.permit.max_bytes();
         let read = self.io.reader.run(move || partition.read_batches(from, end, max_bytes)).await;
         FinishedRead(self, read.unwrap_or(Err(Refusal::NotLeader)))
     }
@@ -164,7 +166,8 @@ impl Partition {
         }
         if rose {
             inner.high_watermark = leading.core.high_watermark();
-            if let Some((_, since)) = leading.timed.take_if(|it| it.0 <= inner.high_watermark) {
+            if let Some((_, since)) = leading.timed.take_if(|(end, _)| *end <= inner.high_watermark)
+            {
                 self.shared.metrics.stages.followers.record(since.elapsed());
             }
         }
@@ -284,7 +287,9 @@ impl Partition {
         stream: &Arc<Downstream>,
         subscribe: &Subscribe,
     ) {
-        let (node, session, now_ms) = (stream.node(), subscribe.session, self.shared.now_ms());
+        let node = stream.node();
+        let session = subscribe.session;
+        let now_ms = self.shared.now_ms();
         if Some(subscribe.leader_epoch) > inner.role.leader_epoch() {
             // The follower has applied the leader change before this node. A rejection would make
             // it back off while writes wait for it, so the subscription is kept until the role
@@ -463,7 +468,8 @@ impl Partition {
         read: Result<(Bytes, u64), Refusal>,
         permit: Permit<'_>,
     ) -> Turn<'static> {
-        let (node, session) = (stream.node(), pushing.session);
+        let node = stream.node();
+        let session = pushing.session;
         let mut inner = self.inner.lock();
         // The read ran without the lock. If the leadership or the subscription has ended meanwhile,
         // the log may have been truncated under it, so the bytes are dropped.

@@ -44,8 +44,10 @@ impl Partition {
                 Ok::<_, AppendError>(())
             };
             let outcome = partition.io().background.run(append).await.ok();
-            let (mut inner, log) = (partition.inner.lock(), partition.log());
-            (inner.writing, inner.flushed) = (false, log.flushed_offset());
+            let mut inner = partition.inner.lock();
+            let log = partition.log();
+            inner.writing = false;
+            inner.flushed = log.flushed_offset();
             if matches!(outcome, Some(Ok(()))) {
                 // The appended batches were committed, and so was everything before them.
                 inner.high_watermark = log.log_end_offset();

@@ -38,7 +38,8 @@ impl Inner {
 
     /// The error for an append that the phase does not admit.
     pub(super) fn mirror_error(&self, origin: Origin, batches: &[Bytes]) -> Option<AppendError> {
-        let is_control = |batch: &Bytes| Header::parse(batch).is_ok_and(|it| it.is_control());
+        let is_control =
+            |batch: &Bytes| Header::parse(batch).is_ok_and(|header| header.is_control());
         match (self.read_only_phase(), origin) {
             (None, Origin::Mirror) => Some(AppendError::NotLeader),
             (None, _) | (Some(Phase::Copying), Origin::Mirror) => None,
@@ -101,7 +102,8 @@ impl Partition {
                 tokio::time::sleep(STORE_RETRY).await;
             }
             let prepare = move || {
-                let (_deleting, log) = (preparing.deleting.lock(), preparing.log());
+                let _deleting = preparing.deleting.lock();
+                let log = preparing.log();
                 match open {
                     Ok(open) if log.evicted_truncation(&mirror) == evicted => {
                         log.prepare_mirror_with(&mirror, open)
@@ -116,7 +118,8 @@ impl Partition {
                 // The role change below repeats it.
                 tokio::time::sleep(crate::SPACE_RETRY).await;
             }
-            let (mut inner, log) = (partition.inner.lock(), partition.log());
+            let mut inner = partition.inner.lock();
+            let log = partition.log();
             inner.writing = false;
             inner.high_watermark =
                 committed.min(log.log_end_offset()).max(log.local_start_offset());
@@ -208,7 +211,8 @@ impl MirrorLog for Leadership {
     }
 
     fn position(&self) -> Result<MirrorPosition, LocalError> {
-        let (inner, log) = (self.partition.inner.lock(), self.partition.log());
+        let inner = self.partition.inner.lock();
+        let log = self.partition.log();
         log.check_online().map_err(|_| LocalError::Storage)?;
         let leader = self.leader(&inner).ok_or(LocalError::NotLeader)?;
         Ok(MirrorPosition {
@@ -252,12 +256,14 @@ impl MirrorLog for Leadership {
         Box::pin(async move {
             let local = self.read_slice(move |log| log.batch_before(offset)).await?;
             let evicted = self.partition.log().evicted_offsets();
-            let Some(evicted) = evicted.filter(|it| local.is_none() && it.start < offset) else {
+            let Some(evicted) = evicted.filter(|range| local.is_none() && range.start < offset)
+            else {
                 return Ok(local);
             };
             // If compaction had removed that offset, the read returns a later batch.
             let batch = self.read_evicted(offset.min(evicted.end).plus(-1), 0).await?;
-            Ok(Header::parse(&batch).is_ok_and(|it| it.base_offset < offset).then_some(batch))
+            let is_before = Header::parse(&batch).is_ok_and(|header| header.base_offset < offset);
+            Ok(is_before.then_some(batch))
         })
     }
 
@@ -268,7 +274,8 @@ impl MirrorLog for Leadership {
     ) -> BoxFuture<'static, Result<(), LocalError>> {
         // The batches are slices of a response of unknown size, which the tail must not keep alive.
         let carrier = Carrier { bytes: usize::MAX, memory: None };
-        let (epoch, check) = (Some(self.leader_epoch), Some(WriteCheck::LogEnd(expected_end)));
+        let epoch = Some(self.leader_epoch);
+        let check = Some(WriteCheck::LogEnd(expected_end));
         let outcome = self.partition.append_checked(
             epoch,
             check,

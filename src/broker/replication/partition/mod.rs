@@ -297,8 +297,10 @@ impl Partition {
             deletions: WaitingDeletions::default(),
             deadline_ms: None,
         };
-        let (log, inner) = (ArcSwap::new(log), Mutex::new(inner));
-        let (txn_guards, deleting) = Default::default();
+        let log = ArcSwap::new(log);
+        let inner = Mutex::new(inner);
+        let txn_guards = TxnGuards::default();
+        let deleting = Mutex::default();
         let traffic = shared.metrics.topics.counters(id.topic);
         Arc::new(Self { id, topic, traffic, log, shared, inner, txn_guards, deleting })
     }
@@ -366,7 +368,7 @@ impl Partition {
     pub fn is_at_min_isr(&self) -> bool {
         let inner = self.inner.lock();
         let registration = inner.role.leader().map(Leader::registration);
-        registration.is_some_and(|it| it.isr.len() == it.min_isr())
+        registration.is_some_and(|registration| registration.isr.len() == registration.min_isr())
     }
 
     /// The committed records that this replica is known to lack. `None` unless it follows.

@@ -15,7 +15,8 @@ impl Partition {
         if !inner.may_be_restored {
             return false;
         }
-        let (log, now_ms) = (self.log(), self.shared.clock.wall_ms());
+        let log = self.log();
+        let now_ms = self.shared.clock.wall_ms();
         let config = log.config();
         // Whatever follows a recent record cannot have expired yet.
         let is_old = || {

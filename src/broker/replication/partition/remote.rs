@@ -33,7 +33,7 @@ impl Partition {
     ) -> Result<PartitionRead, FetchError> {
         let ReadRequest { from, max_bytes, at_least_one, isolation, source } = request;
         let (epoch, offsets) = self.readable_offsets(source)?;
-        let Some(replica) = self.evicted().filter(|it| it.evicted.contains(&from)) else {
+        let Some(replica) = self.evicted().filter(|replica| replica.evicted.contains(&from)) else {
             return self.fetch_local(request).await;
         };
         let upper_bound = offsets.visible_end(isolation);
@@ -87,7 +87,8 @@ impl Partition {
         from: Offset,
         max_bytes: u32,
     ) -> Result<Vec<u8>, FetchError> {
-        let (isolation, source) = (Isolation::ReadUncommitted, Source::Leader);
+        let isolation = Isolation::ReadUncommitted;
+        let source = Source::Leader;
         let request = ReadRequest { from, max_bytes, at_least_one: true, isolation, source };
         let Some(records) = Arc::clone(self).fetch_remote(request, true).await?.records else {
             return Ok(Vec::new());
@@ -137,8 +138,10 @@ impl Partition {
         &self,
         offset: Offset,
     ) -> Result<Option<OpenTransactions>, ()> {
-        let (reader, replica) = (self.required_reader().or(Err(()))?, self.evicted().ok_or(())?);
-        let (log, now_ms) = (self.log(), self.shared.clock.wall_ms());
+        let reader = self.required_reader().or(Err(()))?;
+        let replica = self.evicted().ok_or(())?;
+        let log = self.log();
+        let now_ms = self.shared.clock.wall_ms();
         match reader.open_transactions(&replica, offset, now_ms).await {
             Ok(open) => Ok(Some(open)),
             Err(error) if error.is_permanent() => {

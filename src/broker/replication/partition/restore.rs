@@ -27,7 +27,8 @@ impl Partition {
         let change = tokio::spawn(async move {
             let log = partition.log();
             let outcome = partition.io().background.run(move || job(&log)).await;
-            let (mut inner, log) = (partition.inner.lock(), partition.log());
+            let mut inner = partition.inner.lock();
+            let log = partition.log();
             inner.writing = false;
             inner.flushed = log.flushed_offset();
             inner.high_watermark = log.log_end_offset();

@@ -219,7 +219,8 @@ impl Partition {
                 if registration.recovering && (registration.replicas.len() > 1 || may_lack_records)
                 {
                     self.shared.metrics.unclean_leaderships.increment(1);
-                    let (log, epoch) = (self.log(), registration.leader_epoch);
+                    let log = self.log();
+                    let epoch = registration.leader_epoch;
                     let log = log.name();
                     warn!(
                         log, %epoch,

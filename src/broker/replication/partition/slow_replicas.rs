@@ -20,7 +20,8 @@ impl Partition {
 
     /// See [`Leader::overdue_followers`]. Empty unless this replica leads.
     pub fn overdue_followers(&self) -> Vec<NodeId> {
-        let (inner, now_ms) = (self.inner.lock(), self.shared.now_ms());
+        let inner = self.inner.lock();
+        let now_ms = self.shared.now_ms();
         inner
             .role
             .leader()

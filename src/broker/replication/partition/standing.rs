@@ -57,7 +57,8 @@ impl Partition {
 
     /// `None` unless the partition is leaderless and the log's end can no longer change.
     pub fn log_report(&self) -> Option<LogReport> {
-        let (inner, log) = (self.inner.lock(), self.log());
+        let inner = self.inner.lock();
+        let log = self.log();
         let is_idle = matches!(inner.role, Role::Idle) && !inner.writing && !log.is_offline();
         let leader_epoch = inner.standing.leaderless_in.filter(|_| is_idle)?;
         // A failback that the log has not applied yet may discard committed records.

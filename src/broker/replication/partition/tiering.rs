@@ -21,7 +21,10 @@ const ISR_POLL: Duration = Duration::from_millis(20);
 
 impl Inner {
     fn leader_in(&self, epoch: LeaderEpoch) -> Result<&Leader, FetchError> {
-        self.role.leader().filter(|it| it.leader_epoch() == epoch).ok_or(FetchError::NotLeader)
+        self.role
+            .leader()
+            .filter(|leader| leader.leader_epoch() == epoch)
+            .ok_or(FetchError::NotLeader)
     }
 }
 
@@ -103,9 +106,12 @@ impl Partition {
 
     /// Responds to a subscription below the local start offset, in the background.
     pub(super) fn send_history(self: &Arc<Self>, stream: &Arc<Downstream>, subscribe: &Subscribe) {
-        let (partition, stream, subscribe) = (Arc::clone(self), Arc::clone(stream), *subscribe);
+        let partition = Arc::clone(self);
+        let stream = Arc::clone(stream);
+        let subscribe = *subscribe;
         tokio::spawn(async move {
-            let (reader, follower) = (Arc::clone(&partition), Arc::clone(&stream));
+            let reader = Arc::clone(&partition);
+            let follower = Arc::clone(&stream);
             let read = move || reader.history_frame(&follower, &subscribe);
             match partition.io().read.run(read).await.unwrap_or(Err(Refusal::NotLeader)) {
                 Ok(frame) => stream.send_history(frame),
@@ -126,7 +132,8 @@ impl Partition {
             return Ok(frame);
         }
         if let Some(more) = self.shared.misfits.permits() {
-            let (log, follower) = (self.log(), stream.node());
+            let log = self.log();
+            let follower = stream.node();
             let remedy = "the producer state exceeds 256 MiB; lower producer.id.expiration.ms";
             error!(log = log.name(), %follower, more, remedy, "cannot start a replica of a tiered log");
         }

@@ -151,7 +151,8 @@ impl Partition {
         let is_open = is_open(self.log().producer(header.producer_id), &header)?;
         let ticket = (!is_open).then(|| self.txn_guards.issue(header));
         // The record of an earlier rejection may expire while the coordinator is slow.
-        let (rejections, now_ms) = (&self.shared.rejections, self.shared.now_ms());
+        let rejections = &self.shared.rejections;
+        let now_ms = self.shared.now_ms();
         let may_overtake =
             rejections.may_overtake(self.destination(), batch.bytes(), false, now_ms);
         let origin = if may_overtake { Origin::ClientAfterRefusal } else { Origin::Client };
@@ -165,7 +166,8 @@ impl Partition {
         carrier: Carrier,
         acks: Acks,
     ) -> oneshot::Receiver<Result<Appended, AppendError>> {
-        let (epoch, origin) = (Some(guard.leader_epoch), guard.origin);
+        let epoch = Some(guard.leader_epoch);
+        let origin = guard.origin;
         let batches = vec![guard.batch.bytes().clone()];
         let check = Some(WriteCheck::Batch(Box::new(guard)));
         self.append_checked(epoch, check, batches, carrier, acks, origin)

@@ -17,7 +17,8 @@ pub fn shared_end(ours: &[(LeaderEpoch, Offset)], theirs: &[(LeaderEpoch, Offset
 pub fn subtract(range: &Range<Offset>, holes: &[Range<Offset>]) -> Vec<Range<Offset>> {
     let mut holes: Vec<_> = holes.iter().filter(|hole| !hole.is_empty()).collect();
     holes.sort_by_key(|hole| hole.start);
-    let (mut parts, mut from) = (Vec::new(), range.start);
+    let mut parts = Vec::new();
+    let mut from = range.start;
     for hole in holes {
         parts.push(from..hole.start.min(range.end));
         from = from.max(hole.end);

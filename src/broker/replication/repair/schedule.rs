@@ -92,7 +92,8 @@ impl Schedule {
             if known.is_empty() || replica.failures > 0 {
                 self.effects.push_back(Effect::SetRepairing(id, true));
             }
-            (replica.found_ms, replica.failures) = (now_ms, 0);
+            replica.found_ms = now_ms;
+            replica.failures = 0;
             self.retry_now(id, now_ms);
         }
         new
@@ -121,11 +122,13 @@ impl Schedule {
         self.running.remove(&id);
         // The round has not failed if the damage is gone, or if another round became due while it
         // ran.
-        let Some(replica) = self.replicas.get_mut(&id).filter(|it| it.due_ms.is_none()) else {
+        let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.due_ms.is_none())
+        else {
             return false;
         };
         replica.failures = replica.failures.saturating_add(1);
-        let (failures, due_ms) = (replica.failures, now_ms + replica.backoff_ms);
+        let failures = replica.failures;
+        let due_ms = now_ms + replica.backoff_ms;
         replica.backoff_ms = (replica.backoff_ms * 2).min(BACKOFF_MAX_MS);
         self.set_due(id, Some(due_ms));
         if failures == 1 {

@@ -122,7 +122,8 @@ impl Upstreams {
         };
         let shard = (0..self.shards.load(Ordering::Relaxed)).min_by_key(subscriptions).unwrap_or(0);
         let stream = streams.entry((node, class, shard)).or_insert_with(|| {
-            let (state, wake) = (Mutex::default(), Arc::default());
+            let state = Mutex::default();
+            let wake = Arc::default();
             let throttles = Arc::clone(&self.throttles);
             let stream = Arc::new(Upstream { node, class, state, wake, throttles });
             self.tasks.lock().spawn(Arc::clone(&stream).run(Arc::clone(&self.opener)));
@@ -185,7 +186,8 @@ impl Upstream {
     }
 
     async fn run(self: Arc<Self>, opener: Opener) {
-        let (node, class) = (self.node, self.class);
+        let node = self.node;
+        let class = self.class;
         let mut pause = PAUSE_MIN;
         loop {
             let Some(broker_epoch) = self.wanted() else {
@@ -377,7 +379,8 @@ impl Upstream {
 
     /// Grants the requested credit as far as the rates allow, and returns when more is available.
     fn grant(&self) -> (Vec<Request>, Option<Instant>) {
-        let (mut credits, mut earliest) = (Vec::new(), None);
+        let mut credits = Vec::new();
+        let mut earliest = None;
         let mut state = self.state.lock();
         state.asked.retain(|budget| {
             let bytes = self.throttles.portion_bytes(Side::Follower, *budget);

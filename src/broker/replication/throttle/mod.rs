@@ -126,7 +126,8 @@ impl Throttles {
             rate.set(f64::INFINITY);
             Limit { limiter: Limiter::unlimited(), rate, bytes }
         });
-        let (origin, limits) = (Instant::now(), Mutex::new(limits));
+        let origin = Instant::now();
+        let limits = Mutex::new(limits);
         Arc::new(Self { origin, limits, changed: watch::Sender::default() })
     }
 

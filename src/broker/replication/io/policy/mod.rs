@@ -173,7 +173,9 @@ impl Policy {
     fn end_trial(&mut self, is_better: bool, now: Instant) {
         self.next_trial = (!is_better).then(|| now + self.lifetime(false));
         self.last_result = Some((is_better, self.repetitions(is_better)));
-        (self.trial, self.next_commit, self.recent) = (None, None, Summary::default());
+        self.trial = None;
+        self.next_commit = None;
+        self.recent = Summary::default();
     }
 
     fn lifetime(&self, is_better: bool) -> Duration {
@@ -189,7 +191,8 @@ impl Policy {
 impl Window {
     /// Once the window is complete, returns its performance and starts the next.
     fn add(&mut self, flush: Flush, now: Instant) -> Option<Performance> {
-        let (length, delay) = (now - *self.started.get_or_insert(now), flush.delay.as_secs_f64());
+        let length = now - *self.started.get_or_insert(now);
+        let delay = flush.delay.as_secs_f64();
         self.bytes += flush.bytes;
         self.operations += 1;
         self.delay_seconds += delay;
