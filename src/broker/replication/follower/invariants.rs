@@ -1,4 +1,5 @@
-//! Checks of the follower's invariants, in builds with debug assertions.
+//! Checks of the follower's invariants. Those on offsets and epochs need debug assertions, because
+//! their starting values come from the disk.
 //!
 //! They cover only what the follower itself maintains, so no message from a leader can fail one.
 
@@ -21,6 +22,11 @@ pub(super) struct Checked {
 impl Follower {
     /// Panics if an invariant is broken. Call this directly after an append or an acknowledgement.
     pub(super) fn check_invariants(&mut self) {
+        assert!(
+            self.waiting_bytes == 0 || !self.actions.is_empty(),
+            "only queued appends count as waiting: {} bytes without an action",
+            self.waiting_bytes
+        );
         if !cfg!(debug_assertions) {
             return;
         }
@@ -53,11 +59,6 @@ impl Follower {
         {
             self.check_acknowledgement(end);
         }
-        assert!(
-            self.waiting_bytes == 0 || !self.actions.is_empty(),
-            "only queued appends count as waiting: {} bytes without an action",
-            self.waiting_bytes
-        );
     }
 
     fn check_high_watermark(&self, before: &Checked, now: &Checked) {

@@ -212,6 +212,7 @@ impl DirectoryIo {
         batch.continue_here();
         let pause = self.policy.lock().pause(Instant::now());
         self.update(Some((Job::Commit, number)), |queues| {
+            assert!(queues.is_committing, "no other commit may start before this one ends");
             if !rejected.is_empty() {
                 queues.syncs.extend(rejected);
                 queues.start_syncers();

@@ -1,4 +1,5 @@
-//! Checks of the leader's invariants, in builds with debug assertions.
+//! Checks of the leader's invariants. Those that visit every replica need debug assertions, and the
+//! others run in every build.
 //!
 //! They cover only what the leader itself maintains, so no message from another node can fail one.
 
@@ -20,9 +21,6 @@ impl Leader {
     /// Panics if an invariant is broken. Call this after each change, and before any other change
     /// once the high watermark has risen.
     pub(super) fn check_invariants(&mut self) {
-        if !cfg!(debug_assertions) {
-            return;
-        }
         let now = Checked {
             partition_epoch: self.registration.partition_epoch,
             log_end_offset: self.log_end_offset,
@@ -49,6 +47,9 @@ impl Leader {
                 self.pending
             );
         }
+        if !cfg!(debug_assertions) {
+            return;
+        }
         self.check_pending();
         let replicas = &self.registration.replicas;
         assert!(
@@ -73,6 +74,9 @@ impl Leader {
             high_watermark <= acknowledged,
             "the leader holds what it commits: committed {high_watermark}, holds {acknowledged}"
         );
+        if !cfg!(debug_assertions) {
+            return;
+        }
         for (node, follower) in &self.followers {
             assert!(
                 !self.is_in_maximal_isr(*node) || follower.acknowledged >= Some(*high_watermark),

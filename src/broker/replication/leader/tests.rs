@@ -461,7 +461,6 @@ fn a_follower_joins_the_isr_only_after_it_has_stored_the_log_start_offset() {
 }
 
 #[test]
-#[cfg(debug_assertions)]
 #[should_panic(expected = "never decrease")]
 fn the_invariants_catch_a_high_watermark_that_decreases() {
     let mut leader = leader(&[1, 2], 1, 9);

@@ -330,6 +330,7 @@ impl Partition {
         mut inner: MutexGuard<'_, Inner>,
         cut: impl FnOnce(&Log) -> Result<(), LogError> + Send + 'static,
     ) {
+        assert!(!inner.writing, "a truncation starts only while the log has no writer");
         inner.writing = true;
         drop(inner);
         self.shared.metrics.truncations.increment(1);

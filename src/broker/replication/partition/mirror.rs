@@ -85,6 +85,7 @@ impl Partition {
         mirror: MirrorPartition,
     ) {
         self.retire(&mut inner);
+        assert!(!inner.writing, "a mirror is prepared only while the log has no writer");
         inner.writing = true;
         // Otherwise a checkpoint could store a high watermark that covers the discarded offsets.
         let committed = std::mem::replace(&mut inner.high_watermark, Offset::ZERO);
