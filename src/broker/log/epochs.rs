@@ -23,10 +23,10 @@ pub struct EpochStart {
 pub(crate) struct Epochs(Vec<EpochStart>);
 
 impl Epochs {
-    /// Notes that `epoch` begins at `start_offset`; true where that was news.
+    /// Records that `epoch` starts at `start_offset`. Returns false if that offset has this epoch
+    /// already, or the epoch is negative.
     ///
-    /// Of what is known, only that is dropped which contradicts it: later epochs, and starts at or
-    /// beyond it.
+    /// Only the entries that contradict it are dropped: later epochs, and starts at or beyond it.
     pub(crate) fn assign(&mut self, epoch: LeaderEpoch, start_offset: Offset) -> bool {
         if epoch.0 < 0 || self.of(start_offset) == Some(epoch) {
             return false;
@@ -77,8 +77,8 @@ impl Epochs {
         &self.0
     }
 
-    /// The largest epoch that is not above `epoch`, and where it ends; none where the log knows
-    /// nothing so early or so late.
+    /// The largest epoch that is not above `epoch`, and its end offset. `None` if `epoch` is
+    /// negative or above the latest one, or if there are no epochs.
     pub(crate) fn end_offset(
         &self,
         epoch: LeaderEpoch,
@@ -91,10 +91,11 @@ impl Epochs {
         if epoch > latest.epoch || epoch.0 < 0 {
             return None;
         }
+        // `epoch` is below the latest one here, so `above` is the index of an entry.
         let above = self.0.partition_point(|entry| entry.epoch <= epoch);
         match above.checked_sub(1) {
             Some(at) => Some((self.0[at].epoch, self.0[above].start_offset)),
-            // Asked for an epoch before all: it ends where the first begins.
+            // An epoch before all known ones ends where the first one starts.
             None => Some((epoch, self.0[0].start_offset)),
         }
     }
@@ -105,7 +106,7 @@ impl Epochs {
         above.checked_sub(1).map(|at| self.0[at].epoch)
     }
 
-    /// Drops epochs that begin at or after `offset`; true where any did.
+    /// Drops the epochs that start at or after `offset`. Returns whether there were any.
     pub(crate) fn truncate_from_end(&mut self, offset: Offset) -> bool {
         let before = self.0.len();
         self.0.retain(|entry| entry.start_offset < offset);

@@ -172,6 +172,8 @@ impl Log {
         if !needs_replay {
             return Ok(());
         }
+        // An undo log that reaches no offset forces a full replay. No snapshot is left to shorten
+        // it.
         state.undo = Undo::new(Offset(i64::MAX));
         drop(state);
         self.rebuild_producers(Vec::new())
@@ -224,6 +226,8 @@ impl Log {
         if self.log_start_offset() < end || first.is_none_or(|first| first.last_offset() < end) {
             return Err(AppendError::Damaged(Damage::Offset { found, expected: end }));
         }
+        // The log is empty and the first batch spans its end. A batch is stored whole, so the log
+        // restarts at the batch's base offset, and the start offset then hides the earlier records.
         self.truncate_fully_and_start_at(found)?;
         let appended = self.append_stamped(batches, how)?;
         self.raise_start(end);

@@ -96,15 +96,15 @@ pub(super) struct State {
     pub(super) undo: Undo,
     pub(super) mirror: MirrorEpochs,
     pub(super) lost_tail: Option<LostTail>,
-    /// Raised whenever published bytes are cut or replaced.
+    /// Raised whenever published bytes are truncated or replaced.
     pub(super) generation: u64,
-    /// Raised whenever whole segments go from the front.
+    /// Raised whenever whole segments are removed from the front.
     pub(super) removals: u64,
-    /// When the active segment was made.
+    /// When the active segment was created.
     pub(super) rolled_ms: i64,
-    /// Where the log ended when it was opened, after it had been closed in order.
+    /// The log end offset when the log was opened, if that followed a clean shutdown.
     pub(super) opened_clean_at: Option<Offset>,
-    /// Files of before may be there still: until they are gone, nothing counts as flushed for a start.
+    /// Set while the former segments may still exist. Checkpoints then count nothing as flushed.
     pub(super) is_starting_over: bool,
     pub(super) closed: bool,
 }
@@ -161,7 +161,7 @@ pub struct FileSlice {
     pub position: u64,
     /// How many bytes they have.
     pub len_bytes: u32,
-    /// Whether more follow that were asked for: they did not fit, or are of another segment.
+    /// Whether more of the requested batches follow, which did not fit or are in another segment.
     pub is_cut: bool,
     pub(super) disk: Arc<Disk>,
     pub(super) segment: Arc<Segment>,
@@ -171,8 +171,8 @@ impl FileSlice {
     /// Fills `buffer` from `position` of the batches on.
     ///
     /// # Errors
-    /// `UnexpectedEof` where the log was cut meanwhile; else the disk has failed, and the directory
-    /// goes offline.
+    /// `UnexpectedEof` if the log was truncated meanwhile. Any other error is a failure of the
+    /// disk.
     pub fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
         self.segment.read_batches(&self.disk, &*self.file, self.position + position, buffer)
     }
@@ -185,7 +185,7 @@ impl Log {
         &self.name
     }
 
-    /// The directory that it lies in.
+    /// The log directory that stores it.
     #[must_use]
     pub fn directory(&self) -> String {
         self.disk.location()
@@ -255,7 +255,7 @@ impl Log {
         *self.config.write() = config;
     }
 
-    /// Refuses where the directory has failed.
+    /// Fails if the directory is offline.
     ///
     /// # Errors
     /// [`LogError::Offline`], with the first failure.
@@ -280,6 +280,8 @@ impl Log {
         let expiration_ms = self.config().producer_id_expiration_ms;
         let producers = &mut self.state.write().producers;
         producers.expire(now_ms, expiration_ms);
+        // Still under the state's lock, so that the charges are compared with the current
+        // producers.
         self.release_producers(producers, now_ms, expiration_ms);
     }
 
@@ -302,15 +304,17 @@ impl Log {
         state.epochs.end_offset(epoch, state.log_end_offset)
     }
 
-    /// Notes that a leader epoch begins at the log's end, to which nobody appends meanwhile. Durable with the flush of its first
-    /// record: without any, nobody can have seen it.
+    /// Records that a leader epoch starts at the log's end. The caller must not append meanwhile.
+    /// The epoch becomes durable with the flush of its first record, before which no reader can
+    /// have seen it.
     pub fn assign_epoch(&self, epoch: LeaderEpoch) {
         let mut state = self.state.write();
         let end = state.log_end_offset;
         state.epochs.assign(epoch, end);
     }
 
-    /// Forgets a leader epoch in which nothing was written, as a restart does. Nobody appends meanwhile.
+    /// Forgets a leader epoch without records, as a restart does. The caller must not append
+    /// meanwhile.
     pub fn forget_empty_epoch(&self) {
         let mut state = self.state.write();
         let end = state.log_end_offset;

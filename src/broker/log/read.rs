@@ -24,10 +24,10 @@ use super::{
     },
 };
 
-/// How often a read starts again because the log changed under it.
+/// How often a read is retried because the log changed during it.
 pub(super) const MAX_RETRIES: usize = 8;
 
-/// Where the records of a timestamp lie: the batch that a caller must look into.
+/// The batch in which a caller must search for a timestamp.
 #[derive(Debug, Clone)]
 pub struct TimestampBatch {
     /// The whole batch.
@@ -63,9 +63,9 @@ pub struct CachedSlice {
 
 impl Log {
     /// Whole batches from the one that holds `from` up to `upper_bound` (exclusive), of at most
-    /// `max_bytes`, or the first batch alone where that is larger and `at_least_one` is asked for.
+    /// `max_bytes`. With `at_least_one`, the first batch is returned even if it is larger.
     ///
-    /// None where nothing qualifies. The batches are of one segment; the next read goes on.
+    /// `None` if no batch qualifies. The batches are from one segment, and the next read continues.
     ///
     /// # Errors
     /// `OffsetOutOfRange` outside of log start to log end offset, `Corrupt` if the batches are in a
@@ -82,9 +82,9 @@ impl Log {
         Ok(found.map(|(slice, ..)| slice))
     }
 
-    /// As [`Self::read`], but from the first batch on that has records, if any has. Compaction leaves
-    /// some without, and where a client is given no others, it may stand still or take the next one for
-    /// too large.
+    /// Like [`Self::read`], but starts at the first batch that has records, if any has. Compaction
+    /// leaves empty batches, and a client that receives only those may stall, or take the next
+    /// batch for too large.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -227,7 +227,7 @@ impl Log {
         (u128::from(held) * u128::from(missed) / u128::from(records)) as u64 + sizes.sum::<u64>()
     }
 
-    /// How many bytes lie behind a slice of this log.
+    /// The number of bytes after a slice of this log.
     #[must_use]
     pub fn bytes_behind(&self, slice: &FileSlice) -> u64 {
         let state = self.state.read();
@@ -240,7 +240,7 @@ impl Log {
     /// The first batch with records from `from` on that holds `timestamp_ms` or later by its header.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn batch_for_timestamp(
         &self,
         timestamp_ms: i64,
@@ -395,6 +395,9 @@ impl Log {
                 for segment in view.segments.iter().filter(|segment| segment.base < range.end) {
                     segments.extend(self.confirmed_max_ms(segment)?.map(|max| (max, segment)));
                 }
+                // Newest first, so that the search stops at the first segment that cannot beat the
+                // result. The sort is stable, which keeps the lower offset first among equal
+                // timestamps.
                 segments.sort_by_key(|(max_ms, _)| Reverse(*max_ms));
                 let mut newest = None;
                 for (max_ms, segment) in segments {
@@ -462,12 +465,15 @@ impl Log {
             self.disk.check()?;
             let view = self.view(from)?;
             let result = run(&view);
+            // Checked after the read. A truncation or a swap can make a successful read wrong,
+            // whereas a removed segment can only make it fail.
             let cut = {
                 let state = self.state.read();
                 state.generation != view.generation
                     || result.is_err() && state.removals != view.removals
             };
             if !cut {
+                // The log has not changed, so only now can an error be blamed on a segment.
                 let result = result.map_err(|error| self.handle_read_error(&view, error));
                 self.rebuild_bad_indexes(&view);
                 return result;

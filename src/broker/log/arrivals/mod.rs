@@ -81,12 +81,15 @@ impl ArrivalTracker {
         }
         let Range { mut start, end } = offsets;
         let now_ms = how.now_ms;
+        // A truncation leaves the times of the removed records behind. They are dropped here.
         if self.known.end() > start {
             self.known = self.known.slice(Offset::ZERO..start);
             self.open_since_ms = None;
         }
         if how.origin == Origin::Replication && self.expected.end() > start {
             for span in self.expected.within(start..end).filter(|span| span.is_known()) {
+                // The records are here now, so a later time from the leader's clock is no better
+                // bound.
                 self.known.push(Span { ms: span.ms.min(now_ms), ..span });
             }
             start = self.expected.end().min(end);

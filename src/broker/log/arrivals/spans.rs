@@ -122,6 +122,8 @@ impl Arrivals {
                 // A merge changes the error of its neighbours, so they wait for the next round.
                 is_merged[at] = !is_merged[at - 1] && !is_merged[at + 1];
             }
+            // From the end, so that a removal does not shift the positions that are still to be
+            // merged.
             for at in (0..is_merged.len()).rev().filter(|at| is_merged[*at]) {
                 let removed = self.0.remove(at);
                 let next = &mut self.0[at];

@@ -7,19 +7,19 @@ use ottla_core::base::{BrokerEpoch, ClusterId, DirectoryId, NodeId, Offset, Topi
 
 use crate::error::Damage;
 
-/// Up to where each log is known to be flushed.
+/// The offset up to which each log is known to be flushed.
 pub(crate) const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
-/// Log start offsets that lie above the first segment's.
+/// Log start offsets, which can be above the first segment's base offset.
 pub const LOG_STARTS: &str = "log-start-offset-checkpoint";
 /// High watermarks.
 pub const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
-/// Up to where each log is compacted.
+/// The offset up to which each log is compacted.
 pub const CLEANER: &str = "cleaner-offset-checkpoint";
 /// Where logs ended that have moved to another directory; what is left of them here is not used.
 pub(crate) const MOVED: &str = "moved-log-offset-checkpoint";
 /// The identity of the directory.
 pub const META_PROPERTIES: &str = "meta.properties";
-/// There after a clean shutdown, until the next start.
+/// Exists from a clean shutdown until the next start.
 pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// The topic's id, in each log's own directory.
 pub const PARTITION_METADATA: &str = "partition.metadata";

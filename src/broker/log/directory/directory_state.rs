@@ -71,6 +71,8 @@ impl Disk {
 
     /// Makes all earlier changes durable. Concurrent callers share a write.
     pub(crate) fn write_state(&self) -> Result<(), LogError> {
+        // The state is encoded under this lock, so an older version never overwrites a newer one.
+        // `write_root` skips the write if an earlier caller has already stored these changes.
         let _writing = self.state_file.writing.lock();
         let bytes = serde_json::to_vec(&*self.state()).expect("all keys are strings");
         self.write_root(STATE, bytes)

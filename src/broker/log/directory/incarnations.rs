@@ -75,6 +75,7 @@ impl LogDirectory {
         if self.was_clean() || self.disk.has_old_layout() {
             return Ok(());
         }
+        // The list must not be empty, and must not contain the registered incarnation.
         self.disk.update_state(|state| state.incarnations = vec![Uuid::max().as_u128()])
     }
 
@@ -104,6 +105,7 @@ impl LogDirectory {
             state.incarnations.drain(..excess);
         }
         self.report_missing();
+        // This also writes the state, which makes the incarnation durable.
         self.finish_conversion()?;
         self.write_inventory()
     }

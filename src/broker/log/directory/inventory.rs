@@ -128,12 +128,15 @@ impl LogDirectory {
     /// Lists the current logs, and forgets the releases that this makes unnecessary.
     pub(crate) fn write_inventory(&self) -> Result<(), LogError> {
         let mut listed = self.inventory.listed.lock();
+        // Taken before the logs are listed. A release in progress must not be forgotten, because
+        // its log may still be open.
         let no_release = self.inventory.releasing.try_write();
         let unopened = self.unopened_logs().into_iter();
         let open = self.logs().into_iter().map(|log| (log.name().to_owned(), log.topic_id()));
         let now: BTreeMap<_, _> =
             unopened.chain(open).map(|(name, id)| (name, id.0.as_u128())).collect();
         if *listed != now {
+            // A listed log whose directory a crash has removed would count as lost.
             self.sync_names()?;
             let bytes = serde_json::to_vec(&now).expect("all keys are strings");
             self.disk.write_root(INVENTORY, bytes)?;
@@ -141,6 +144,7 @@ impl LogDirectory {
         }
         if no_release.is_some() {
             let mut released = self.disk.state().released.clone();
+            // The new list omits the released logs, so only journal entries can still name them.
             released.retain(|name| !now.contains_key(name) && self.disk.has_journaled(name));
             self.disk.update_state(|state| state.released = released)?;
         }
@@ -247,6 +251,7 @@ impl LogDirectory {
             ))?;
         }
         self.disk.state().lost.remove(log.name());
+        // One write covers all lost logs. After a crash before it, they are marked again.
         let was_last = self.disk.state().lost.is_empty();
         if was_last { self.disk.write_state() } else { Ok(()) }
     }

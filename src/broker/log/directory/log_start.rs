@@ -31,6 +31,7 @@ pub(super) fn checkpoint_directory(disk: &Arc<Disk>, logs: &[Arc<Log>]) -> Resul
     if raised.is_empty() {
         return Ok(());
     }
+    // Memory changes only after the write, so that a call that lacked space can be repeated.
     let mut offsets = stored.clone();
     offsets.extend(raised);
     disk.write_offsets(&disk.log_starts, &offsets)?;

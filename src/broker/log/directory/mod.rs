@@ -3,6 +3,7 @@
 //! Opening reads only the directory's own files; the logs are then loaded one by one, so that a
 //! caller can load many at once. Invariant: the marker of a clean shutdown is removed, durably,
 //! before the first log is opened for writing, and written again only after all are closed.
+#![cfg_attr(doc, doc = include_str!("log-directory.md"))]
 
 pub mod ballast;
 pub mod checkpoint;
@@ -109,11 +110,11 @@ pub struct LogDirectory {
     strays: Mutex<ownership::Strays>,
     /// For the clean shutdown marker.
     broker_epoch: Mutex<Option<BrokerEpoch>>,
-    /// Whether no log is begun or deleted any more, as the directory closes.
+    /// Set when the directory closes. No log is created or deleted afterwards.
     closed: RwLock<bool>,
 }
 
-/// What lay in the directory when it was opened.
+/// The directory's contents when it was opened.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     clean_epoch: Option<BrokerEpoch>,
@@ -158,7 +159,7 @@ impl LogDirectory {
         }
     }
 
-    /// Calls `then` once, when the directory goes offline, or at once where it is.
+    /// Calls `then` once: when the directory goes offline, or immediately if it is offline.
     pub fn on_offline(&self, then: impl Fn(&LogError) + Send + Sync + 'static) {
         self.disk.on_offline(Box::new(then));
     }
@@ -175,7 +176,7 @@ impl LogDirectory {
         self.disk.location()
     }
 
-    /// Room on the volume.
+    /// The volume's size and free space.
     ///
     /// # Errors
     /// If the disk fails, or the volume reports no size. The latter leaves the directory online.
@@ -197,7 +198,7 @@ impl LogDirectory {
         self.disk.open_handles()
     }
 
-    /// Whether the directory was closed in order.
+    /// Whether the directory was shut down cleanly.
     #[must_use]
     pub fn was_clean(&self) -> bool {
         self.clean_broker_epoch().is_some()
@@ -224,16 +225,16 @@ impl LogDirectory {
         self.disk.rebuilt_files.load(Ordering::Relaxed)
     }
 
-    /// Whose directory it is; none where it was never used.
+    /// The directory's identity. `None` if it was never used.
     #[must_use]
     pub fn meta(&self) -> Option<MetaProperties> {
         *self.meta.read()
     }
 
-    /// Notes whose directory it is.
+    /// Stores the directory's identity.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn set_meta(&self, meta: MetaProperties) -> Result<(), LogError> {
         let mut held = self.meta.write();
         self.disk.write_root(META_PROPERTIES, meta.encode().into_bytes())?;
@@ -254,10 +255,10 @@ impl LogDirectory {
         self.disk.high_watermarks.offsets.lock().get(name).copied()
     }
 
-    /// Opens a log that was found. May run for several logs at once.
+    /// Opens a log that was found. May run concurrently for several logs.
     ///
     /// # Errors
-    /// Where the disk fails or what was flushed is damaged; the directory is offline then.
+    /// If the disk fails or flushed records are damaged. The directory is then offline.
     pub fn load(
         &self,
         name: &str,
@@ -280,8 +281,11 @@ impl LogDirectory {
         let _critical = self.disk.critical()?;
         let mut checkpointed = self.checkpointed(name);
         if let Redundancy::Sole { flushes_each_append } = redundancy {
+            // Unless each append is flushed, the high watermark can be ahead of the flushed
+            // records.
             let committed = self.high_watermark(name).filter(|_| flushes_each_append);
-            (checkpointed.is_sole, checkpointed.committed) = (true, committed.unwrap_or_default());
+            checkpointed.is_sole = true;
+            checkpointed.committed = committed.unwrap_or_default();
         }
         if self.found.is_outdated.load(Ordering::Acquire)
             && let Some(expected) = self.expected_topic(name)
@@ -357,7 +361,7 @@ impl LogDirectory {
     /// this directory should hold already is created with a lost tail.
     ///
     /// # Errors
-    /// Where a log of another topic has the name, or the disk fails.
+    /// If a log of another topic has the name, or the disk fails.
     pub fn create(
         &self,
         topic: &str,
@@ -387,8 +391,10 @@ impl LogDirectory {
         let _critical = self.disk.critical()?;
         self.disk.begin()?;
         self.finish_deletions()?;
-        // What is left of one that has moved away would be taken for this one.
+        // The files of a log that has moved away would be taken for this one's.
         self.delete_moved(&name)?;
+        // The loss is recorded before `forget` erases its evidence. The release ends after
+        // `forget`, because the earlier log's journal entries must be cancelled by then.
         self.record_if_lost(&name, topic_id)?;
         self.forget(&name)?;
         self.end_release(&name)?;
@@ -404,14 +410,15 @@ impl LogDirectory {
         Ok(log)
     }
 
-    /// Keeps the directory from being closed while a log is begun or deleted, which the mark of a clean
-    /// stop would not fit.
+    /// Keeps the directory from closing while a log is created or deleted. The clean shutdown
+    /// marker would not cover that change.
     pub(super) fn stay_open(&self, name: &str) -> Result<impl Drop, LogError> {
         let closed = self.closed.read();
         if *closed { Err(LogError::Closed(name.into())) } else { Ok(closed) }
     }
 
-    /// A former log of that name must lend nothing to the one that is begun.
+    /// Cancels the journal entries and checkpoints of an earlier log called `name`, so that a new
+    /// one does not inherit them.
     pub(super) fn forget(&self, name: &str) -> Result<(), LogError> {
         let disk = &*self.disk;
         disk.discard_journaled(name, ALL_SEGMENTS, || Ok(()))?;
@@ -430,19 +437,21 @@ impl LogDirectory {
     /// Takes a log out of use and renames its directory; [`Self::sweep`] removes the files.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn delete(&self, topic: &str, partition: PartitionIndex) -> Result<(), LogError> {
         self.delete_all(&[(topic, partition)])
     }
 
-    /// The same for several, which is quicker than one after the other.
+    /// [`Self::delete`] for several logs, which share the syncs.
     ///
     /// # Errors
-    /// Where the disk fails, or the directory closes; the next start finds those that are left.
+    /// If the disk fails, or the directory closes. The next start finds the remaining logs.
     pub fn delete_all(&self, logs: &[(&str, PartitionIndex)]) -> Result<(), LogError> {
         let names = logs.iter().map(|(topic, partition)| log_name(topic, *partition));
         let names: Vec<_> = names.filter(|name| self.logs.read().contains_key(&**name)).collect();
         let Some(first) = names.first() else { return Ok(()) };
+        // The release is durable before any directory is renamed, so a crash leaves no log that
+        // seems lost.
         let _released = {
             let _open = self.stay_open(first)?;
             self.release(names.clone())?
@@ -464,6 +473,8 @@ impl LogDirectory {
         let mut unrenamed = self.unrenamed.lock();
         match self.put_away(log, DELETED) {
             Err(error) if error.is_no_space() => {
+                // Removing the segments frees space, so that `finish_deletions` can repeat the
+                // rename.
                 unrenamed.insert(Arc::clone(&log.name), log.topic_id());
                 self.needs_sweep.store(true, Ordering::Release);
                 let segments = log.state.read().segments.clone();
@@ -494,10 +505,10 @@ impl LogDirectory {
         self.disk.run(Operation::Sync, "", |dir| dir.sync_dir(""))
     }
 
-    /// Takes a log out of use and gives its directory another name, until [`Self::sync_names`] not for
-    /// good.
+    /// Closes a log and renames its directory. The new name is durable only after
+    /// [`Self::sync_names`].
     pub(super) fn put_away(&self, log: &Log, suffix: &str) -> Result<(), LogError> {
-        // Both go by the names of files, which are about to be free.
+        // Other threads open the log's files by name, and those names are about to be free.
         let _halted = log.halt();
         log.discard();
         self.rename_away(&log.name, log.topic_id(), suffix).map(drop)
@@ -515,8 +526,8 @@ impl LogDirectory {
             *deletions += 1;
             *deletions
         };
-        // The id keeps it apart from a later log of that name, the number from its other deletions. Of a
-        // long name the end goes.
+        // The ID distinguishes it from a later log of that name, and the number from its other
+        // deletions. A long name is truncated.
         let end = format!(".{}{number}{suffix}", topic_id.0.simple());
         let to = format!("{}{end}", name.get(..NAME_MAX - end.len()).unwrap_or(name));
         self.disk.run(Operation::Rename, name, |dir| dir.rename(name, &to))?;
@@ -528,7 +539,7 @@ impl LogDirectory {
     /// deleted records stay deleted.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn checkpoint(&self) -> Result<(), LogError> {
         self.disk.measure_quarantine()?;
         self.finish_conversion()?;
@@ -561,7 +572,7 @@ impl LogDirectory {
     /// Writes the high watermarks that the caller keeps, by log name.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn checkpoint_high_watermarks(
         &self,
         now: impl FnOnce() -> BTreeMap<String, Offset>,
@@ -569,17 +580,18 @@ impl LogDirectory {
         self.disk.write_checkpoint(&self.disk.high_watermarks, now)
     }
 
-    /// Up to where a log is compacted.
+    /// The offset up to which a log is compacted.
     #[must_use]
     pub fn cleaner_point(&self, name: &str) -> Option<Offset> {
         self.disk.cleaner_points.offsets.lock().get(name).copied()
     }
 
-    /// Closes all logs in order, so that the next start has nothing to recover.
+    /// Closes all logs cleanly, so that the next start has nothing to recover.
     ///
     /// # Errors
-    /// Where the disk fails; the next start recovers then.
+    /// If the disk fails. The next start then recovers the logs.
     pub fn close(&self) -> Result<(), LogError> {
+        // This waits for the holders of `stay_open`, so the list of logs below is final.
         *self.closed.write() = true;
         let logs: Vec<_> = self.logs().into_iter().chain(self.futures()).collect();
         let closed = self.close_logs(&logs);
@@ -611,6 +623,8 @@ impl LogDirectory {
         }
         // Without any log, the previous marker is still there.
         self.disk.begin()?;
+        // Every log is synced by now. The marker comes last, so a crash before it leads to
+        // recovery.
         self.remove_journal()?;
         self.checkpoint()?;
         // The marker must not vouch for a checkpoint that was replaced while the node ran.

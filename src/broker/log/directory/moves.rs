@@ -1,14 +1,14 @@
 //! Moving a log to another directory of its node (KIP-113).
 //!
-//! The log is copied while it goes on, into a *future* log in a directory named
-//! `topic-partition.<id>-future`, batch by batch as it lies on disk. What is cut off the log is cut
-//! off the copy, by leader epochs as between leader and follower; it is not compacted meanwhile, so
-//! that the copy never misses a tombstone whose record it has. Once the copy has everything it takes
-//! the log's place ([`swap`]), with the log's start, leader epochs and producers.
+//! The log stays in use while its batches are copied unchanged into a *future* log, in a directory
+//! named `topic-partition.<id>-future`. The copy follows the log's truncations by leader epoch,
+//! like a follower. The log is not compacted meanwhile, so the copy never misses the tombstone of a
+//! record that it has. Once the copy is complete, it replaces the log ([`swap`]) and takes over its
+//! start offset, leader epochs and producers.
 //!
-//! Invariants: at any moment, whatever crashes, exactly one directory has the log to be used: the
-//! old one until the copy has the log's name, the new one from then on, as the old one has noted
-//! before that its own is not to be used. What came after that name was given is only in the new one.
+//! Invariants: after any crash, exactly one directory has the current log. It is the old one until
+//! the copy has the log's name, and the new one from then on, because the old one has recorded the
+//! move before. Records appended after the rename are only in the new one.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -37,13 +37,13 @@ use crate::{
 pub(crate) const FUTURE: &str = "-future";
 pub(crate) const STRAY: &str = "-stray";
 
-/// Why a copy does not go on.
+/// Why a copy cannot continue.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     /// One of the two logs, or its disk, failed.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The copy does not take what the log has.
+    /// The copy rejected the log's batches.
     #[error("cannot append to the future replica during a log directory move")]
     Append(#[from] AppendError),
     /// It would fill the directory.
@@ -61,7 +61,7 @@ pub enum CopyError {
 /// Why a copy does not take the log's place.
 #[derive(Debug, thiserror::Error)]
 pub enum SwapError {
-    /// What is left there of an earlier move is not removed yet.
+    /// The files of an earlier move are not removed yet.
     #[error("{location} still contains files from an earlier move")]
     Occupied {
         /// The directory.
@@ -91,7 +91,7 @@ impl From<LogError> for SwapError {
 pub struct Copied {
     /// Bytes that were copied.
     pub bytes: u64,
-    /// About how many are left; 0 where the copy has everything.
+    /// About how many are left. 0 if the copy is complete.
     pub left_bytes: u64,
 }
 
@@ -122,7 +122,7 @@ fn write_moved(disk: &Disk, moved: &Offsets) -> Result<(), LogError> {
 }
 
 impl Log {
-    /// Keeps the log from being compacted while it is copied; none while a compaction runs.
+    /// Keeps the log from being compacted while it is copied. `None` while a compaction runs.
     #[must_use]
     pub fn begin_copy(self: &Arc<Self>) -> Option<CopyTurn> {
         self.take_turn().map(CopyTurn)
@@ -136,7 +136,7 @@ impl Log {
         self.state.read().segments[0].base
     }
 
-    /// Takes over what a copy of the records does not bring along.
+    /// Takes over the state that copying the records does not transfer.
     fn adopt(&self, from: &Self) {
         let _appender = self.appender();
         let mut state = self.state.write();
@@ -158,17 +158,17 @@ impl LogDirectory {
         self.futures.read().values().cloned().collect()
     }
 
-    /// The logs whose futures lay here when the directory was opened.
+    /// The logs whose futures were here when the directory was opened.
     pub fn found_futures(&self) -> impl Iterator<Item = &str> {
         self.found.futures.keys().map(String::as_str)
     }
 
-    /// Opens a future that was found, and cuts it to what the log still holds: a crash may have taken
-    /// a tail that had been copied already. This is done before anything else is appended to the log,
-    /// as afterwards other records may lie at the same offsets, in the same epoch.
+    /// Opens a future that was found, and truncates it to the log, which may have lost a copied
+    /// tail in a crash. This must precede any append to the log, because other records could then
+    /// have the same offsets and epoch.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn load_future(
         &self,
         of: &str,
@@ -181,7 +181,7 @@ impl LogDirectory {
         if !self.claim_future(name, of, source.topic_id())? {
             return Ok(None);
         }
-        // The mark of a clean stop says nothing of it: it may not have been open then.
+        // The clean shutdown marker does not cover it, because it may not have been open then.
         let checkpointed = Checkpointed { clean: false, ..self.checkpointed(of) };
         let (future, _) = Log::open(&self.disk, name, config, checkpointed, now_ms)
             .map_err(|error| self.disk.fail(error))?;
@@ -192,20 +192,20 @@ impl LogDirectory {
         Ok(Some(future))
     }
 
-    /// Gives up a future that was found, unopened: a log that was begun here meanwhile has taken over
-    /// what is known under its name.
+    /// Deletes a future that was found, without opening it. A log that was created here meanwhile
+    /// has taken over the checkpoints under its name.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn delete_found_future(&self, of: &str) -> Result<(), LogError> {
         let Some(name) = self.found.futures.get(of) else { return Ok(()) };
         self.delete_unopened(name, of)
     }
 
-    /// Begins the copy of a log of another directory, or returns the one that is there.
+    /// Starts the copy of a log of another directory, or returns the existing one.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn begin_future(
         &self,
         of: &Log,
@@ -233,7 +233,7 @@ impl LogDirectory {
     /// Gives up a copy; [`Self::sweep`] removes its files.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn drop_future(&self, future: &Log) -> Result<(), LogError> {
         let _open = self.stay_open(&future.key)?;
         if self.futures.write().remove(&future.key).is_none() {
@@ -259,7 +259,7 @@ impl LogDirectory {
     /// are loaded.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub(crate) fn keep_moved(&self, name: &str) -> Result<(), LogError> {
         self.change_moved(|moved| moved.remove(name).is_some())
     }
@@ -285,24 +285,25 @@ impl LogDirectory {
         written
     }
 
-    /// Lets go of what is left of a log that has moved away; [`Self::sweep`] removes its files.
+    /// Deletes what is left of a log that has moved away. [`Self::sweep`] removes its files.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn delete_moved(&self, name: &str) -> Result<(), LogError> {
         if !self.moved.read().contains_key(name) {
             return Ok(());
         }
         let _critical = self.disk.critical()?;
         drop(self.release(vec![name.to_owned()])?);
+        // The record of the move is removed last. Without it, the old files would pass for the log.
         self.delete_unopened(name, name)?;
         self.keep_moved(name)
     }
 
-    /// Sets a log aside that is another directory's by now. Nothing removes it but an operator.
+    /// Sets a log aside that belongs to another directory by now. Only an operator removes it.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn set_aside(&self, log: &Log) -> Result<(), LogError> {
         let _critical = self.disk.critical()?;
         self.disk.discard_journaled(&log.name, ALL_SEGMENTS, || log.flush().map(drop))?;
@@ -314,8 +315,8 @@ impl LogDirectory {
     }
 }
 
-/// Settles, before any log is loaded, which copies took the place of their log when the node ended:
-/// one that has not got its name has not.
+/// Decides, before any log is loaded, which moves had finished when the node stopped. A move is
+/// unfinished if its copy still has a future's name.
 ///
 /// # Errors
 /// Where a disk fails.
@@ -359,17 +360,19 @@ pub fn copy(source: &Log, future: &Log, max_bytes: u32, now_ms: i64) -> Result<C
     let slice = match source.read(from, source.log_end_offset(), max_bytes, true) {
         Ok(Some(slice)) => slice,
         Ok(None) => return Ok(Copied { bytes: 0, left_bytes: 0 }),
-        // Records were deleted or cut meanwhile.
+        // Records were deleted or truncated meanwhile.
         Err(LogError::OffsetOutOfRange { .. }) => return again(source, from),
         Err(error) if error.evicted().is_some() => return again(source, from),
         Err(error) => return Err(error.into()),
     };
     let mut bytes = vec![0; slice.len_bytes as usize];
     let read = slice.read_at(0, &mut bytes);
+    // Checked after the read and before its error: a truncation may have shortened the file, or put
+    // other records at these positions.
     if source.generation() != generation {
         return again(source, from);
     }
-    // The log says what it is.
+    // The read's own error does not show the cause, but the log's state does.
     let cause = || source.disk.check().and_then(|()| source.check_undamaged()).err();
     read.map_err(|_| cause().unwrap_or_else(|| closed(source)))?;
     let left_bytes = source.bytes_behind(&slice);
@@ -433,7 +436,7 @@ fn split(mut bytes: Bytes) -> Result<Vec<(Offset, Bytes)>, AppendError> {
     Ok(batches)
 }
 
-/// Cuts off the copy what the log does not have any more (KIP-101).
+/// Truncates the copy to the records that the log still has (KIP-101).
 fn agree(source: &Log, future: &Log) -> Result<(), LogError> {
     loop {
         let (latest, held) = {
@@ -450,6 +453,7 @@ fn agree(source: &Log, future: &Log) -> Result<(), LogError> {
             Some((_, end)) => end.min(latest.start_offset),
             None => latest.start_offset,
         };
+        // The epoch that this uncovers may have diverged too, hence the loop.
         future.truncate_to(future.before_evicted(to))?;
     }
 }
@@ -475,8 +479,8 @@ fn follow_start(source: &Log, future: &Log, now_ms: i64) -> Result<(), LogError>
     Ok(())
 }
 
-/// Puts the copy in the place of the log. Nobody appends to the log or cuts it meanwhile; it is
-/// read on. `publish` hears of the new log while the old one still stands still. Blocks.
+/// Replaces the log with its copy. The caller must not append to the log or truncate it meanwhile,
+/// but reads continue. `publish` receives the new log while the old one is still halted. Blocks.
 ///
 /// # Errors
 /// See [`SwapError`]. The log is still the one to be used then, unless its own directory failed.
@@ -511,11 +515,14 @@ pub fn swap(
     if let Some(clean_to) = from.cleaner_point(&source.key) {
         to.disk.raise_cleaner_point(&source.key, clean_to)?;
     }
+    // The move is recorded before the rename, so that a crash never leaves two current logs. If the
+    // rename has not happened by then, `settle` withdraws the record.
     from.note_moved(&source.key, end)?;
     let log = match take_name(source, future, to, now_ms) {
         Ok(log) => log,
         Err(error) => {
-            // Whether it has the name does not matter: nothing was added to it.
+            // The source is still complete even if the rename succeeded, because nothing was
+            // appended.
             from.keep_moved(&source.key)?;
             return Err(error.into());
         }
@@ -535,6 +542,7 @@ fn take_name(
     to: &LogDirectory,
     now_ms: i64,
 ) -> Result<Arc<Log>, LogError> {
+    // Entries of an earlier log with this name would be replayed over the copy.
     to.disk.discard_journaled(&source.key, ALL_SEGMENTS, || Ok(()))?;
     to.disk.run(Operation::Rename, &future.name, |dir| {
         dir.rename(&future.name, &source.key)?;
@@ -546,9 +554,9 @@ fn take_name(
         state.adopt_log_start(source.log_start_offset());
         let of = source.state.read();
         state.producers = of.producers.clone();
-        // One without a record, which the copy's files do not keep, among them.
+        // They include an epoch without records, which the copy's files do not store.
         state.epochs = of.epochs.clone();
-        // So that the next orderly stop writes and syncs what is needed.
+        // Makes the next clean shutdown write and sync the log's files.
         state.opened_clean_at = None;
         let end = state.log_end_offset;
         state.durable.truncate(end);

@@ -71,6 +71,7 @@ impl LogDirectory {
         all.iter().flatten().try_for_each(Opening::reject_links)?;
         for at in 0..all.len() {
             let Ok(one) = &all[at] else { continue };
+            // A journaled log that any directory has is not lost, although it may have been moved.
             let mut missing = one.survey.logs.clone();
             missing.retain(|name, _| {
                 !all.iter().flatten().any(|other| other.directory.has_found(name))
@@ -211,6 +212,7 @@ impl Opening {
             let metadata = encode_partition_metadata(topic_id);
             directory.disk.replace(&format!("{name}/{PARTITION_METADATA}"), metadata.as_bytes())?;
             directory.sync_names()?;
+            // The names stay sorted for `has_found`.
             let at = directory.found.names.partition_point(|found| *found < name);
             directory.found.names.insert(at, name);
         }
@@ -237,6 +239,7 @@ impl Opening {
         // The replays and the moved logs have changed these.
         found.recovery_points.clone_from(&disk.recovery_points.offsets.lock());
         found.log_starts.clone_from(&disk.log_starts.offsets.lock());
+        // A log that was moved in from a crashed directory has removed the marker (`hand_over`).
         found.clean_epoch.take_if(|_| !*disk.marked_clean.lock());
         directory.expect_logs(listed);
         Ok(directory)

@@ -150,6 +150,7 @@ fn may_hold_lock(dir: &dyn Dir, path: &str, entries: &[Entry], depth: u8) -> boo
             return LOCK_FILES.contains(&entry.name.as_str()) || is_link();
         }
         let is_plain = |entries: Vec<Entry>| !may_hold_lock(dir, &path, &entries, depth + 1);
+        // A directory that cannot be searched completely counts as holding a lock.
         depth == NESTING_MAX || !dir.list(&path).is_ok_and(is_plain)
     })
 }
@@ -278,6 +279,7 @@ impl LogDirectory {
     /// # Errors
     /// If the disk fails.
     pub fn sweep(&self) -> Result<usize, LogError> {
+        // Cleared before the listing, so that a deletion during the sweep sets it again.
         self.needs_sweep.store(false, Ordering::Release);
         let renamed = self.finish_deletions();
         self.needs_sweep.fetch_or(renamed.is_err(), Ordering::AcqRel);

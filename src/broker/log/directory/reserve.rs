@@ -170,6 +170,7 @@ impl Reserve {
     }
 
     pub(crate) fn handle_measured(&mut self, capacity: Capacity, started_at: u64) {
+        // Measurements run without the lock, so an older one can finish after a newer one.
         if started_at < self.measured_at {
             return;
         }

@@ -66,6 +66,7 @@ impl Version {
         let (header, content) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n')? + 1);
         let sequence = str::from_utf8(header).ok()?.split(' ').nth(2)?.parse().ok()?;
         let version = Self { sequence, content: content.to_vec() };
+        // Encoding it again checks the format version, the name and the CRC in one comparison.
         (version.encode(name) == bytes).then_some(version)
     }
 }
@@ -211,6 +212,7 @@ impl Disk {
     pub(crate) fn write_root(&self, name: &str, content: Vec<u8>) -> Result<(), LogError> {
         let mut current = self.root_files.of(name).lock();
         let sequence = current.as_ref().map_or(0, |version| version.sequence);
+        // A file without copies is written even if it is unchanged, so that it can get them.
         if sequence > 0 && current.as_ref().is_some_and(|version| version.content == content) {
             return self.check();
         }
@@ -235,6 +237,8 @@ impl Disk {
             return Ok(());
         }
         let _critical = self.critical()?;
+        // An interrupted write explains the differences. The files are rewritten, but not as
+        // damage.
         differences.retain(|_| !stored.was_interrupted);
         // An unreadable file stays until it is replaced. It may be intact, on a disk that is failing.
         let is_readable =
@@ -256,6 +260,7 @@ impl Disk {
                 *version = copied;
             }
         }
+        // Last, because from then on a file without copies counts as damaged.
         self.update_state(|state| state.has_all_copies = true)
     }
 

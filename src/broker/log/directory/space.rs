@@ -157,6 +157,7 @@ impl Volume {
     fn admit(&self, writer: Writer, bytes: u64) -> Result<(), Shortage> {
         let mut reserve = self.reserve.lock();
         if reserve.needs_measurement() {
+            // The measurement does I/O and takes this lock itself.
             drop(reserve);
             self.measure();
             reserve = self.reserve.lock();
@@ -173,6 +174,8 @@ impl Volume {
         loop {
             let is_exhausted = self.reserve.lock().is_exhausted();
             let is_free = self.dir.capacity().map_or(true, fits);
+            // A quota does not show in the free space, so after a failed write only a probe can
+            // tell.
             if is_free && !(is_exhausted && self.probe().is_err_and(|error| is_no_space(&error))) {
                 return Ok(());
             }
@@ -251,6 +254,7 @@ impl Disk {
 
     /// Starts a critical section, unless the volume is full. A nested one always starts.
     pub(crate) fn critical(&self) -> Result<Critical, LogError> {
+        // The enclosing section cannot stop halfway, so a nested one must not fail.
         if !Critical::is_active() {
             self.check_space()?;
         }

@@ -14,6 +14,7 @@ impl LogDirectory {
 
     /// Stores `now_ms` unless the stored time is recent. Blocks.
     pub fn record_trusted_time(&self, now_ms: i64) -> Result<(), LogError> {
+        // A stored time in the future is replaced, because the current clock is the trusted one.
         let is_recent =
             |stored_ms: i64| stored_ms <= now_ms && now_ms.abs_diff(stored_ms) < INTERVAL_MS;
         if self.trusted_time_ms().is_some_and(is_recent) {

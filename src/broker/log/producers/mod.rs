@@ -31,7 +31,7 @@ const SNAPSHOT_VERSION: i16 = 1;
 const SNAPSHOT_ENTRY_BYTES: usize = 46;
 const SNAPSHOT_HEADER_BYTES: usize = 10;
 
-/// Who appends: decides what is checked.
+/// The source of an append, which decides what is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// A producer: sequences and epochs are checked.
@@ -102,6 +102,7 @@ impl Entry {
     }
 
     fn set_epoch(&mut self, epoch: ProducerEpoch) {
+        // Sequence numbers restart in each epoch, so the old batches cannot identify a retry.
         if self.epoch != epoch {
             self.batches.clear();
             self.epoch = epoch;
@@ -220,6 +221,7 @@ impl Producers {
             return !header.is_transactional();
         }
         // A batch that is ahead may follow one that is admitted but not appended yet.
+        // Sequence numbers wrap around, so "behind" means within the preceding half of their range.
         let is_behind = add_sequence(entry.last_sequence(), header.base_sequence.wrapping_neg())
             <= i32::MAX / 2;
         is_behind && self.duplicate_of(header).is_none()
@@ -238,6 +240,8 @@ impl Producers {
 
     /// Drops the state, because the batches from `offset` on cannot be read.
     pub(super) fn lose_track(&mut self, offset: Offset) {
+        // A transaction that is open now may end in the unreadable batches, so it stays unstable
+        // too.
         let unknown_from = self.first_unstable_offset(offset).or(Some(offset));
         *self = Self { unknown_from, ..Self::default() };
     }
@@ -260,7 +264,8 @@ impl Producers {
         entry.batches.iter().find(repeats).copied()
     }
 
-    /// Takes in a batch with its final offsets; `marker` is given for a control batch.
+    /// Checks a batch that has its final offsets, and adds its effect to `staged`. `marker` is that
+    /// of a control batch.
     pub(crate) fn stage(
         &self,
         staged: &mut Staged,
@@ -283,6 +288,8 @@ impl Producers {
             });
         }
         if header.is_control() {
+            // A control batch without a marker, such as one that compaction has emptied, ends
+            // nothing.
             let Some(marker) = marker else { return Ok(()) };
             if !origin.is_copy() && marker.coordinator_epoch < entry.coordinator_epoch {
                 return Err(AppendError::TransactionCoordinatorFenced {
@@ -388,12 +395,13 @@ impl Producers {
     pub(crate) fn commit(&mut self, staged: Staged, mut replaced: impl FnMut(Former)) {
         self.completed.extend(staged.completed);
         for (producer_id, entry) in staged.entries {
+            // Staging leaves a blank entry for a producer that is to be forgotten.
             let has_state = entry != Entry::new();
             replaced(self.replace(producer_id, has_state.then_some(entry)));
         }
     }
 
-    /// Takes back what the newest append, which began at `offset`, did to a producer.
+    /// Undoes the newest append's change to a producer. The append started at `offset`.
     pub(crate) fn restore(&mut self, Former(producer_id, entry): Former, offset: Offset) {
         self.completed.retain(|_, marker| *marker < offset);
         self.replace(producer_id, entry);
@@ -432,6 +440,7 @@ impl Producers {
 
     /// The start of the oldest transaction that is open after the batches staged so far.
     fn first_open_offset(&self, staged: &Staged) -> Option<Offset> {
+        // `ongoing` is outdated for the staged producers, whose transactions may have just ended.
         let untouched = self.ongoing.iter().find(|(_, id)| !staged.entries.contains_key(id));
         let touched = staged.entries.values().filter_map(|entry| entry.txn_first_offset);
         touched.chain(untouched.map(|(first, _)| *first)).min()
@@ -442,9 +451,9 @@ impl Producers {
         self.ongoing.values().filter_map(|id| Some(self.entries.get(id)?.seen_ms)).min()
     }
 
-    /// Forgets producers that have been silent; never one with a transaction open.
-    // Differs from Kafka: there the timestamp of the producer's last record counts, so that one
-    // that writes old records is forgotten while it writes, and what it repeats is written twice.
+    /// Forgets idle producers, except those with an open transaction.
+    // Differs from Kafka: it uses the timestamp of the producer's last record. A producer of old
+    // records therefore expires there while it writes, and its retries are duplicated.
     pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         self.skipped.expire(now_ms, expiration_ms);
         self.entries.retain(|_, entry| {
@@ -468,10 +477,9 @@ impl Producers {
 
     /// In Kafka's format. The one time in it, by which Kafka expires producers, is when the producer
     /// last wrote.
-    // Differs from Kafka: there a producer's last batch is all that a snapshot holds, so that a
-    // producer with several in flight is told that it skipped something when it repeats an older
-    // one after the log was cut or the node stopped. Here it has an entry for each known batch, of
-    // which Kafka keeps the last.
+    // Differs from Kafka: its snapshots hold only a producer's last batch, so after a truncation or
+    // a restart, the retry of an earlier in-flight batch is rejected as out of order. This one has
+    // an entry for each known batch, of which Kafka keeps the last.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut entries = Vec::with_capacity(self.entries.len() * SNAPSHOT_ENTRY_BYTES);
         encode_skipped(&mut entries, &self.skipped);
@@ -525,6 +533,7 @@ impl Producers {
                 }
                 continue;
             }
+            // `encode` writes one entry for each batch of a producer, oldest first.
             let former = producers.entries.remove(&producer_id);
             if let Some(former) = former.filter(|former| former.epoch == entry.epoch) {
                 let known = former.batches.into_iter().rev().take(BATCHES - 1);
@@ -585,7 +594,8 @@ fn decode_entry(bytes: &[u8]) -> Entry {
 }
 
 fn check_sequence(entry: &Entry, header: &Header, origin: Origin) -> Result<(), AppendError> {
-    // A producer that is not known, or no longer, may go on anywhere.
+    // An unknown or expired producer may continue at any sequence number, unless it may still have
+    // to retry an earlier batch.
     let in_sequence = if entry.epoch == ProducerEpoch::NONE {
         origin == Origin::Client || header.base_sequence == 0
     } else if entry.epoch != header.producer_epoch {

@@ -101,6 +101,7 @@ impl Log {
         admission: Admission<'_>,
     ) -> Result<(), Exceeded> {
         let hash = Owner::named(&format!("{} {} {}", id.0, at.topic.0, at.partition.0)).0;
+        // The sign bit keeps a reservation apart from real producer IDs.
         self.charge_owner(ProducerId(hash.cast_signed() | i64::MIN), topic, admission)
     }
 

@@ -100,6 +100,7 @@ impl LogDirectory {
 
     /// Updates the file of each log. Blocks.
     pub fn save_producer_owners(&self) {
+        // Cleared first, so that an admission during the loop sets it again.
         self.disk.has_unsaved_owners.swap(false, Ordering::AcqRel);
         for log in self.logs() {
             match log.try_lock_files(std::time::Duration::ZERO) {
@@ -115,6 +116,7 @@ impl Log {
     /// The caller holds the files' lock. If the disk is full, a later call writes the file.
     pub(crate) fn save_producer_owners(&self) -> Result<(), LogError> {
         self.check_open()?;
+        // The lock is released before the write, because appends take it under the state's lock.
         let update = self.producer_charges.lock().take_update(&self.disk);
         let Some(update) = update else { return Ok(()) };
         let path = format!("{}/{PRODUCER_OWNERS}", self.name);
@@ -125,6 +127,7 @@ impl Log {
                 dir.open(&path, open)?.write_at(position, &mut [IoSlice::new(&bytes)])
             }
         });
+        // `take_update` has assumed success, so the next call must rewrite the whole file.
         if result.is_err() {
             self.producer_charges.lock().file.invalidate(&self.disk);
         }

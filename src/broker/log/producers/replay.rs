@@ -61,6 +61,8 @@ impl Log {
 
     /// Sets the producer state to that of the log's end. The caller holds the files' lock and the `Appender`.
     pub(crate) fn rebuild_producers(&self, snapshots: Vec<Offset>) -> Result<(), LogError> {
+        // The replay reads files, so it works on a copy. Readers see the former state until it is
+        // done.
         let (end, mut producers, undo) = {
             let mut state = self.state.write();
             let end = state.log_end_offset;
@@ -73,6 +75,7 @@ impl Log {
         } else if let Some(at) = undo.rewind(&mut producers, end) {
             replay.producers = producers;
             replay.at = Some(at);
+            // The undo log has restored the state, so at most a part of one append is left to scan.
             replay.snapshots.clear();
         }
         replay.advance_to(end)?;
@@ -115,6 +118,7 @@ impl Replay<'_> {
 
     /// Moves to `target`, a segment's base offset or the log's end, from the newest usable snapshot.
     pub(crate) fn advance_to(&mut self, target: Offset) -> Result<(), LogError> {
+        // A snapshot at the current offset helps only if the state is unknown.
         if self.at != Some(target) || !self.producers.is_known() {
             self.load_snapshot(target)?;
         }
@@ -156,6 +160,7 @@ impl Replay<'_> {
         match segment.check_intact().and_then(|()| self.scan(&log.disk, &segment, from)) {
             Err(error @ LogError::Corrupt { .. }) => {
                 segment.blame(&log.disk, error);
+                // Damage does not fail the replay. A later snapshot can make the state known again.
                 self.producers.lose_track(from);
                 Ok(Vec::new())
             }

@@ -40,6 +40,7 @@ impl Log {
     /// ended a transaction.
     pub fn release_transactions(&self, high_watermark: Offset) -> bool {
         let remembers = |state: &State| state.producers.has_completed() || !state.undo.is_empty();
+        // A log with nothing to release skips the write lock, which would block its readers.
         if !remembers(&self.state.read()) {
             return false;
         }
@@ -85,6 +86,8 @@ impl Log {
                 return Ok((Some(slice), aborted?));
             }
         }
+        // Also if the retries are used up. An empty response is safe, but an incomplete list would
+        // expose aborted records.
         Ok((None, Vec::new()))
     }
 
@@ -107,6 +110,8 @@ impl Log {
         offsets: Range<Offset>,
         has_transactions: bool,
     ) -> Result<Vec<AbortedTxn>, LogError> {
+        // If no transaction from `offsets` was open at a segment's base, neither that segment nor a
+        // later one has a marker for them.
         let is_decided_before = |segment: &Segment| {
             segment.base >= offsets.end
                 && self.snapshot_at(segment.base).is_some_and(|producers| {

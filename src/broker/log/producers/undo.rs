@@ -1,8 +1,8 @@
-//! What the newest appends changed of the producers' state, so that a cut can take it back.
+//! Undo log for producer state. Truncation uses it to roll back appends without a replay.
 //!
-//! When a leader changes, a follower often holds a batch that the next leader did not get. Writes wait
-//! until it has cut that off, and to replay its producers from the last snapshot means to walk over a
-//! whole segment. Only what is not committed is cut after a clean election, so only that is kept here.
+//! After a leader change, a follower often has a batch that the new leader lacks. Writes wait until
+//! it has truncated that, and a replay from the last snapshot would scan a whole segment. A clean
+//! election truncates only uncommitted records, so only their changes are kept.
 //!
 //! Invariant: every change by an append that ends after `floor` is kept, oldest first.
 
@@ -12,9 +12,10 @@ use ottla_core::base::Offset;
 
 use super::{Former, Producers};
 
-/// The most changes that are kept while the high watermark stands still; some 300 bytes each.
+/// The most changes that are kept while the high watermark does not move. Each takes about 300
+/// bytes.
 const CHANGES_MAX: usize = 1024;
-/// For how many there stays room when all is committed.
+/// The capacity that is kept when everything is committed.
 const CHANGES_USUAL: usize = 16;
 
 /// See the module.
@@ -26,7 +27,7 @@ pub(crate) struct Undo {
 }
 
 impl Undo {
-    /// Of a log that ends at `end`, before which nothing can be taken back.
+    /// For a log that ends at `end`. Nothing before that can be undone.
     pub(crate) const fn new(end: Offset) -> Self {
         Self { changes: VecDeque::new(), floor: end }
     }
@@ -38,12 +39,13 @@ impl Undo {
     /// The append of `offsets` has changed a producer.
     pub(crate) fn push(&mut self, offsets: Range<Offset>, former: Former) {
         if self.changes.len() == CHANGES_MAX {
+            // All changes of the oldest append are dropped together, because a part cannot undo it.
             self.forget_before(self.changes[0].0.end);
         }
         self.changes.push_back((offsets, former));
     }
 
-    /// Forgets the appends that lie wholly before `offset`.
+    /// Forgets the appends that end at or before `offset`.
     pub(crate) fn forget_before(&mut self, offset: Offset) {
         while let Some((offsets, _)) = self.changes.pop_front_if(|(of, _)| of.end <= offset) {
             self.floor = offsets.end;
@@ -53,8 +55,9 @@ impl Undo {
         }
     }
 
-    /// Takes back the appends that reach beyond `end`. Returns the offset whose state `producers` is
-    /// then, which lies before `end` where that is within an append; none where too much is forgotten.
+    /// Undoes the appends that reach beyond `end`, and returns the offset that `producers` then
+    /// belongs to. It is below `end` if that is within an append. `None` if the changes are no
+    /// longer kept.
     pub(crate) fn rewind(mut self, producers: &mut Producers, end: Offset) -> Option<Offset> {
         if end < self.floor {
             return None;

@@ -84,6 +84,7 @@ impl Files {
         let topic_id = Self::read_topic_id(disk, name, &entries, &mut loaded, known)?;
         let mirror = Self::read_mirror(disk, name, &entries, &loaded, known)?;
         files.epochs = Stored::read(disk, &format!("{name}/{LEADER_EPOCHS}"), Epochs::decode)?;
+        // The stamp's name preserves a lost tail if the manifest is unusable.
         let lost = loaded.stamp.filter(|stamp| stamp.has_lost_tail);
         files.manifest.lost_tail = lost.map(|stamp| LostTail::new(stamp.end, false));
         files.manifest = Manifest { topic_id, mirror, ..loaded.manifest.unwrap_or(files.manifest) };
@@ -100,11 +101,13 @@ impl Files {
         for listed in files.manifest.segments.iter().filter(|listed| listed.is_damaged) {
             files.segments.entry(listed.base).or_default().was_damaged = true;
         }
+        // A swap renames and removes files, so the directory is listed again afterwards.
         if swap::was_interrupted(&entries) {
             files.complete_swaps(disk, name, &entries)?;
             entries = list_log_files(disk, name)?;
         }
         files.add_entries(disk, name, &entries)?;
+        // A listed segment gets a slot even without files, so that its loss is noticed.
         for listed in &files.manifest.segments {
             files.segments.entry(listed.base).or_default().listed = Some(*listed);
         }
@@ -146,6 +149,7 @@ impl Files {
         let was_synced = known.clean || known.recovery_point > Offset::ZERO;
         match (stored, listed.filter(|id| *id != TopicId::NONE)) {
             (Stored::Valid(id), listed) if listed.is_none_or(|listed| listed == id) => Ok(id),
+            // The two IDs differ, and the owner marker sides with `partition.metadata`.
             (Stored::Valid(id), _) if has_marker(id) => {
                 let problem = Some("it belongs to another topic".into());
                 *loaded = Loaded { problem, ..Loaded::default() };
@@ -267,6 +271,7 @@ impl Files {
                      its records are missing from this replica"
                 );
             }
+            // Below `first`, the records were deleted or evicted deliberately, so nothing is kept.
             if base >= first {
                 disk.quarantine(&path(name, base, Kind::Log.suffix()))?;
             }

@@ -46,7 +46,7 @@ use super::{
 /// What is known of a log before it is opened.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Checkpointed {
-    /// The directory was closed in order.
+    /// The directory was shut down cleanly.
     pub(crate) clean: bool,
     pub(crate) recovery_point: Offset,
     pub(crate) log_start_offset: Offset,
@@ -79,11 +79,11 @@ impl Checkpointed {
 pub struct Recovery {
     /// Bytes that were checked.
     pub checked_bytes: u64,
-    /// Bytes that were cut off.
+    /// Bytes that were truncated.
     pub cut_bytes: u64,
-    /// Why, and where the log ends since.
+    /// The log's new end offset, and the cause of the truncation.
     pub cut: Option<(Offset, Damage)>,
-    /// Intact batches lay beyond the cut: the file that keeps what was cut.
+    /// The file that keeps the truncated bytes, if they were more than a torn write.
     pub set_aside: Option<String>,
 }
 
@@ -185,9 +185,12 @@ impl Log {
         if files.segments.is_empty() {
             log.dir_changes.add();
         } else {
+            // The state counts everything up to the end as flushed. After a kill, recovery may have
+            // read those bytes from the page cache only.
             log.sync_recovered(&validated, recovery.cut.is_some())?;
         }
         if lost_tail.is_some() {
+            // The manifest has the lost tail by now (`check_end`), so this destroys no evidence.
             log.lower_checkpoints(end)?;
         }
         if lost_tail.is_some()
@@ -264,6 +267,8 @@ impl Log {
             if segment.base > segments[0].base && self.snapshot_at(segment.base).is_none() {
                 rewrite(segment.base, &replay.producers)?;
             }
+            // Validation has reset the transaction index, and only the producer state can refill
+            // it.
             for txn in replay.scan_next()? {
                 segment.add_aborted(&self.disk, txn)?;
             }
@@ -342,6 +347,7 @@ impl<'a> Opening<'a> {
         let manifest = &files.manifest;
         let mut epochs = files.manifest.epochs.clone();
         let stored = files.epochs.valid().into_iter().flat_map(Epochs::all);
+        // The manifest has a checksum and the checkpoint has none, so that only adds later epochs.
         for entry in stored.filter(|entry| entry.start_offset >= manifest.end) {
             epochs.push(entry.epoch, entry.start_offset);
         }
@@ -380,6 +386,7 @@ impl<'a> Opening<'a> {
             && (!self.files.tolerates_damage || self.files.manifest.end == end);
         let Manifest { start, evicted_below, evicted_to, .. } = self.files.manifest;
         let start = start.max(self.checkpointed.log_start_offset);
+        // Evicted offsets belong to the log although no segment has them.
         let start = if start < evicted_below { start } else { start.max(segments[0].base) };
         State {
             active_bytes: segments.last().map_or(0, |active| active.size_bytes()),

@@ -1,4 +1,4 @@
-//! Decides for each segment whether it is trusted, validated, damaged or cut.
+//! Decides for each segment whether it is trusted, validated, damaged or truncated.
 
 use std::sync::Arc;
 
@@ -41,11 +41,13 @@ impl Opening<'_> {
             if self.recovery.cut.is_none() && base > self.end {
                 self.handle_gap(base)?;
             }
+            // Nothing after a truncation can stay, because the log would have a hole.
             if self.recovery.cut.is_some() {
                 self.set_aside(base, slot)?;
                 continue;
             }
             let next = slots.peek().map(|(next, _)| **next);
+            // The manifest may have listed the segment while it was still growing.
             let is_whole = |summary: &SegmentSummary| match next {
                 Some(next) => summary.end == next,
                 None => slot.lengths[0] == Some(summary.size_bytes.into()),
@@ -59,6 +61,7 @@ impl Opening<'_> {
         }
         self.check_end(None)?;
         self.reject_restored();
+        // A log always has an active segment, and a damaged one takes no appends.
         if self.segments.last().is_none_or(|last| last.damage().is_some()) {
             let segment = Segment::empty(self.disk, self.name, self.end);
             segment.file(self.disk, Kind::Log)?;
@@ -177,6 +180,8 @@ impl Opening<'_> {
         let stays_damaged = self.config.compact && summary.is_none() && slot.was_damaged;
         let is_kept =
             |end: &Offset| self.is_sealed(*end) || (file.len == 0 && self.may_skip_to(*end));
+        // If its end is known without its batches, a bad segment becomes a damaged range and the
+        // later segments are kept.
         if let Some(end) = known_end.filter(is_kept)
             && (failure.is_some() || differs || stays_damaged || valid_bytes == 0)
         {
@@ -202,6 +207,8 @@ impl Opening<'_> {
         if let Some(stop) = stop.filter(|_| Some(end) != next || !self.files.tolerates_damage) {
             self.cut(&file, position, stop)?;
         }
+        // After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean.
+        // They pass validation, but only a new write makes a sync store them.
         file.rewrite(self.disk, flushed_bytes..position)?;
         match failure {
             Some(_) if is_unreadable && position == 0 => self.set_aside(base, slot),
@@ -286,7 +293,9 @@ impl Opening<'_> {
         if !self.files.tolerates_damage {
             return Err(self.disk.corrupt(self.name, 0, Damage::Short { end, flushed: reached }));
         }
+        // After a crash, the log may have reached further than any file records.
         let is_exact = self.checkpointed.clean && reached == self.checkpointed.recovery_point;
+        // All of the missing records were deleted already.
         if is_exact && reached <= self.start {
             return Ok(());
         }

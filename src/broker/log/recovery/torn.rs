@@ -41,12 +41,15 @@ pub(super) fn corrupted_until(
     let earliest = padding.clamp(position + HEADER_BYTES as u64, resumes);
     let chunks = file.chunks(position + CRC_END..earliest);
     let mut crc = chunks.fold(0, |crc, (_, chunk)| crc32c::crc32c_append(crc, &chunk));
+    // If the CRC matches at some end, the batch was written completely. The damage is then in a
+    // field that the CRC does not cover, such as the length.
     for end in earliest..=resumes {
         if fixed.ends_with(&crc.to_be_bytes()) {
             return Some(end);
         }
         crc = crc32c::crc32c_append(crc, &[0]);
     }
+    // Otherwise it is corrupt only if the file has all of it, and none of its sectors is unwritten.
     let sectors = (position + 1).next_multiple_of(SECTOR_BYTES)..stated?;
     stated.filter(|_| !sectors.step_by(SECTOR_BYTES as usize).any(|at| is_unwritten(file, at)))
 }

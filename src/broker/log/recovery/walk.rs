@@ -123,6 +123,8 @@ impl<'a> Walk<'a> {
             self.epochs.check(header)?;
         }
         let gap_min = if opening.config.compact { COMPACTED_GAP_MIN } else { 1 };
+        // The base offset is outside the CRC. One that differs from the expected offset in a single
+        // bit counts as damage, unless something else makes a gap plausible.
         let is_flipped = (header.base_offset.0 ^ self.end.0).count_ones() == 1
             && header.base_offset.since(self.end) >= gap_min;
         let is_plausible = self.has_gaps
@@ -183,6 +185,7 @@ impl<'a> Walk<'a> {
             let before = (self.position, self.end);
             (self.position, self.end) = (next.position, next.header.base_offset);
             let Some(further) = self.run(|_| {}) else { return Ok(None) };
+            // The walk accepted no batch after the damage, so the log ends before it.
             if self.position == next.position {
                 (self.position, self.end) = before;
                 return Ok(Some(stop));
@@ -193,6 +196,7 @@ impl<'a> Walk<'a> {
 
     /// The leader epoch field of the bad batch at the current position.
     fn stated_epoch(&self) -> Option<LeaderEpoch> {
+        // It follows the base offset (8 bytes) and the length (4 bytes).
         let field = self.file.read(self.position + 12..self.position + 16);
         Some(LeaderEpoch(i32::from_be_bytes(field.try_into().ok()?)))
     }
@@ -206,6 +210,7 @@ impl<'a> Walk<'a> {
         }
         let before = self.epochs.of(known_end.plus(-1)).unwrap_or(LeaderEpoch(0));
         let stated = stated.filter(|stated| (before..=after).contains(stated));
+        // Epochs only rise, so equal epochs on both sides also hold in between.
         let certain = stated.or((before == after).then_some(after));
         let is_checkpointed =
             self.epochs.of(self.end).is_some() && self.epochs.of(base_offset) == Some(after);

@@ -44,7 +44,7 @@ impl Deref for Appender<'_> {
 impl Log {
     /// Appends whole, validated batches in one write. Each `Bytes` is one batch.
     ///
-    /// The records become readable at once and durable with [`Self::flush`].
+    /// The records are readable immediately, and durable after [`Self::flush`].
     ///
     /// # Errors
     /// See [`AppendError`]. Nothing was appended then.
@@ -105,6 +105,7 @@ impl Appender<'_> {
         if !how.origin.is_copy() && headers.iter().any(Header::has_producer) {
             self.check_producers_known()?;
         }
+        // A retry repeats old sequence numbers, so `stage` would reject it as out of order.
         if how.origin.is_client()
             && let Some(repeated) = self.find_duplicate(&headers, how)
         {
@@ -114,6 +115,7 @@ impl Appender<'_> {
             let state = self.state.read();
             (state.log_end_offset, state.log_start_offset)
         };
+        // The end cannot move after the state's lock is released, because this is the `Appender`.
         let stamped = self.stamp(&mut headers, batches, how, log_end_offset)?;
         let (Some(first), Some(last)) = (headers.first().copied(), headers.last().copied()) else {
             let nothing = Appended {
@@ -152,6 +154,7 @@ impl Appender<'_> {
         let mut bytes = 0;
         let fits = |header: &&Header| {
             bytes += header.size_bytes() as u64;
+            // An index entry stores an offset in 32 bits, relative to its segment's base offset.
             header.last_offset().since(base) <= i64::from(i32::MAX)
                 && (origin != Origin::Mirror || bytes <= u64::from(config.segment_bytes))
         };
@@ -174,12 +177,16 @@ impl Appender<'_> {
             let segment_bytes = config.segment_bytes;
             return Err(AppendError::LargerThanSegment { bytes: size, segment_bytes });
         }
+        // Before the roll and the write, so that a rejected batch changes no file. The staged state
+        // is not committed yet, so a roll's snapshot still describes the new segment's base offset.
         let mut staged = self.stage(headers, batches, how)?;
         if let Some(pressure) = is_backlog.then(|| self.producer_pressure()).flatten() {
             self.state.write().producers.skip_expired(&mut staged, pressure, how.now_ms);
         }
         self.roll_if_due(config, first, last.last_offset(), size, how.now_ms)?;
         let segment = Arc::clone(self.state.read().active());
+        // Only the headers were copied for stamping. The records are written from the caller's
+        // buffers.
         let parts = stamped.iter().zip(batches);
         let parts = parts.flat_map(|(fixed, batch)| [&fixed[..], &batch[HEADER_BYTES..]]);
         // An abort changes two files.
@@ -231,6 +238,7 @@ impl Appender<'_> {
             let body_bytes = batch.len() - HEADER_BYTES;
             if how.origin.is_copy() {
                 let found = header.base_offset;
+                // A higher offset is valid, because compaction leaves gaps.
                 if found < next {
                     return Err(AppendError::UnexpectedOffset { found, end: next });
                 }
@@ -281,6 +289,8 @@ impl Appender<'_> {
         staged: Staged,
         how: Append,
     ) -> Result<(), LogError> {
+        // With unknown producers, a marker may abort a transaction that `stage` did not see. The
+        // transaction index is then incomplete.
         if headers.iter().any(Header::is_control) && !self.state.read().producers.is_known() {
             segment.forget_aborts();
         }
@@ -294,6 +304,8 @@ impl Appender<'_> {
             write_indexes |= segment.publish(header, limits);
         }
         {
+            // One lock section, so that readers see the new end together with its epochs and
+            // producers.
             let state = &mut *self.state.write();
             let start = state.log_end_offset;
             for header in headers {
@@ -340,9 +352,12 @@ impl Appender<'_> {
             return self.roll(self.log_end_offset(), now_ms);
         }
         let held = segment.size_bytes();
+        // A new segment would have the same base offset. An empty one therefore takes any append.
         if held == 0 {
             return Ok(());
         }
+        // The age follows the records' timestamps. The node's clock applies only if the first batch
+        // has none.
         let age_ms = match first_ms.flatten() {
             Some(first_ms) if first_ms >= 0 => first.max_timestamp_ms.saturating_sub(first_ms),
             _ => now_ms - rolled_ms,
@@ -374,6 +389,8 @@ impl Appender<'_> {
         self.write_snapshot(base, producers)?;
         let segment = Arc::new(Segment::empty(&self.disk, &self.name, base));
         segment.file(&self.disk, Kind::Log)?;
+        // A roll leaves the syncs to the next flush. Counting the change before the segment is
+        // published makes every flush that sees the segment sync its name too.
         self.dir_changes.add();
         let mut state = self.state.write();
         state.segments.pop_if(|last| last.base == base);

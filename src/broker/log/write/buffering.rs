@@ -107,6 +107,7 @@ impl Appender<'_> {
                 return Ok(());
             }
         }
+        // The buffered bytes precede this append, and the file must not get a hole.
         segment.write_buffer(&self.disk)?;
         segment.write(&self.disk, parts)
     }
@@ -165,6 +166,9 @@ impl LogDirectory {
     pub fn set_buffering(&self, buffers: bool) -> Result<(), LogError> {
         let Buffering { budget, switching, .. } = &self.disk.buffering;
         let (_open, _switching) = (self.stay_open("the directory")?, switching.lock());
+        // The flag is durable before the first append is buffered, and is cleared only after the
+        // last buffer is written. A crash in between makes replay distrust the page cache, which is
+        // safe.
         if buffers {
             self.disk.update_state(|state| state.may_buffer = true)?;
         }

@@ -42,6 +42,7 @@ impl Durable {
 
     /// Records that the log is durable up to `end`, unless it was truncated since.
     pub(crate) fn advance(&mut self, end: &LogEnd) {
+        // A commit and a flush can finish in either order, so `end` may be the older one.
         if end.truncations == self.truncations && end.offset >= self.offset {
             self.offset = end.offset;
             self.position = Some((end.segment, end.position));

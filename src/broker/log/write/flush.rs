@@ -36,6 +36,7 @@ impl Deref for Flusher<'_> {
 impl Flusher<'_> {
     /// See [`Log::flush`].
     pub(crate) fn flush(&self) -> Result<Offset, LogError> {
+        // Appends continue during the syncs, so only the end that is read here counts as flushed.
         let (unsynced, end, generation) = {
             let state = self.state.read();
             if state.recovery_point == state.log_end_offset
@@ -68,6 +69,7 @@ impl Flusher<'_> {
                 }
             }
         }
+        // The count is read before the sync, so a change during the sync stays unsynced.
         if let Some(changes) = self.dir_changes.unsynced() {
             self.sync_entries()?;
             self.dir_changes.synced(changes);
@@ -85,6 +87,8 @@ impl Flusher<'_> {
 
     /// Writes the leader epochs, if they have changed.
     fn write_epochs(&self) -> Result<(), LogError> {
+        // Cleared before the epochs are read, so that a concurrent change sets them again. A write
+        // that lacks space can be repeated, so a failure restores them.
         let [dirty, behind] =
             [&self.epochs_dirty, &self.epochs_behind].map(|is| is.swap(false, Ordering::AcqRel));
         if !dirty && !behind {
@@ -109,6 +113,8 @@ impl Segment {
         let _turn = self.syncing.lock();
         for kind in kinds {
             let file = self.file(disk, *kind)?;
+            // The sync that held the lock before may have failed. Another one could then succeed
+            // although the kernel has dropped the pages.
             disk.check()?;
             file.sync_data()
                 .map_err(|error| disk.failed(Operation::Sync, &self.path(*kind), error))?;
@@ -169,24 +175,26 @@ impl Log {
         let _flusher = self.flusher();
         let (before, active) = {
             let state = self.state.read();
+            // Closed segments and wrong epochs need files to be written, which only `flush` does.
             let is_simple = !state.closed
                 && state.segment_at(state.recovery_point.plus(-1)) + 1 == state.segments.len()
                 && !self.epochs_dirty.load(Ordering::Acquire);
             let before = (state.end(), state.generation, self.dir_changes.unsynced());
             (is_simple.then_some(before)?, Arc::clone(state.active()))
         };
+        // A sync of the volume covers only the bytes that have reached the file.
         active.write_buffer(&self.disk).ok().map(|()| before)
     }
 
-    /// Whether leader epochs have begun since [`Self::checkpoint_epochs`].
+    /// Whether leader epochs have started since [`Self::checkpoint_epochs`].
     pub fn has_new_epochs(&self) -> bool {
         self.epochs_behind.load(Ordering::Acquire)
     }
 
-    /// Brings `leader-epoch-checkpoint` up to date, which a flush does only where a start needs it.
+    /// Updates `leader-epoch-checkpoint`. A flush does that only if recovery needs it.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn checkpoint_epochs(&self) -> Result<(), LogError> {
         // The epochs that a truncation in progress has removed may return after a crash.
         let (_files, flusher) = (self.lock_files(), self.flusher());
@@ -207,7 +215,7 @@ impl Log {
         self.sync_beside(segment, next_base)
     }
 
-    /// Makes what lies beside the records of a segment survive a power cut.
+    /// Syncs a segment's indexes, and the producer snapshot at its end.
     fn sync_beside(&self, segment: &Segment, next_base: Offset) -> Result<(), LogError> {
         segment.sync(&self.disk, &[Kind::Index, Kind::TimeIndex])?;
         if segment.has_aborted() {
@@ -225,10 +233,10 @@ impl Log {
         synced.map(|_| ())
     }
 
-    /// Whether the log has changed since it was opened after it had been closed in order.
+    /// False only if the log was opened after a clean shutdown and has not changed since.
     pub(crate) fn is_changed(&self) -> bool {
         let state = self.state.read();
-        // One that was cut may have grown back to where it ended.
+        // A truncated log may have grown back to its former end.
         state.generation > 0
             || state.opened_clean_at != Some(state.log_end_offset)
             || self.epochs_dirty.load(Ordering::Acquire)
@@ -237,12 +245,11 @@ impl Log {
             || state.segments.iter().any(|segment| segment.damage().is_some())
     }
 
-    /// Writes what the next start needs in order to recover nothing, and refuses everything from
-    /// then on. Unless it is to `sync`, the caller makes it durable. Returns whether there was
-    /// anything to write.
+    /// Writes the files that let the next start skip recovery, and closes the log. Without `sync`,
+    /// the caller makes them durable. Returns whether there was anything to write.
     ///
     /// # Errors
-    /// Where the disk fails; the next start recovers then.
+    /// If the disk fails. The next start then recovers the log.
     pub(crate) fn finish(&self, sync: bool) -> Result<bool, LogError> {
         self.reattach(Offset::ZERO)?;
         let halted = self.halt();
@@ -259,10 +266,11 @@ impl Log {
         active.finish(&self.disk)?;
         let producers = self.state.read().producers.snapshot();
         self.write_snapshot(end, producers)?;
+        // A log that never had a record has nothing that a manifest could protect.
         let has_manifest = self.manifest.exists() || end > Offset::ZERO;
         halted.flusher.write_epochs()?;
         if sync {
-            // Each one makes others wait who write to the same disk: the records are mostly there.
+            // Each sync delays the disk's other writers. Most records are synced already.
             halted.flusher.flush()?;
             self.sync_beside(&active, end)?;
             if has_manifest {
@@ -281,7 +289,7 @@ impl Log {
         Ok(true)
     }
 
-    /// What [`Self::finish`] wrote is durable, and all records are.
+    /// Records that all records, and the files that [`Self::finish`] wrote, are durable.
     pub(crate) fn finished(&self) {
         // A failure takes the directory offline, which fails the rest of the shutdown.
         drop(self.commit_manifest());
@@ -289,8 +297,8 @@ impl Log {
         state.recovery_point = state.log_end_offset;
     }
 
-    /// Refuses everything from now on and lets go of the files: what is under way finds none by its
-    /// name any more, as that may be another log's by then.
+    /// Closes the log and releases its files. In-flight operations can no longer open a file by
+    /// name, because the name may belong to another log by then.
     pub(crate) fn discard(&self) {
         let segments = {
             let mut state = self.state.write();
@@ -320,6 +328,7 @@ impl LogDirectory {
         if !self.flushes_together(logs.len()) {
             return logs.iter().map(|log| log.flush().map(drop)).collect();
         }
+        // All ends are read before the sync starts, because it need not cover later appends.
         let before = logs.iter().map(|log| log.before_volume_sync().filter(|_| self.stores(log)));
         let before: Vec<_> = before.collect();
         let synced = self.disk.sync_volume();

@@ -1,4 +1,4 @@
-//! Cutting a log at either end: truncation by a follower, DeleteRecords, retention.
+//! Removes records from either end of a log: truncation, DeleteRecords and retention.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -16,11 +16,11 @@ use crate::{
 };
 
 impl Log {
-    /// Cuts everything from `offset` on, leader epochs without a record included; a batch that
-    /// holds it in its middle goes whole.
+    /// Removes the records from `offset` on, and the leader epochs that start there or later. A
+    /// batch that contains `offset` is removed whole.
     ///
     /// # Errors
-    /// Where the disk fails, or the log is closed.
+    /// If the disk fails, or the log is closed.
     pub fn truncate_to(&self, offset: Offset) -> Result<(), LogError> {
         self.truncate(offset, false)
     }
@@ -52,6 +52,8 @@ impl Log {
             }
             return Ok(());
         }
+        // Outside the critical section, because the buffer may need more space than that can count
+        // on. The write is skipped if all records are about to be deleted.
         if offset > start || keep_files {
             self.write_buffer()?;
         }
@@ -63,6 +65,7 @@ impl Log {
             return self.truncate_history(offset, None, keep_files);
         }
         let at = self.state.read().segment_at(offset);
+        // Read before `truncate_state` lowers it.
         let synced = self.recovery_point();
         let segment = &segments[at];
         let discarded_end = keep_files.then_some(end);
@@ -75,6 +78,9 @@ impl Log {
         let flusher = position.is_none().then(|| self.flusher());
         let is_shortened = position.is_some_and(|position| position < segment.size_bytes());
         self.truncate_state(segment, at, position, end);
+        // The journal, the manifest and the checkpoints give up the records before any file does.
+        // After a crash, replay would otherwise restore them, or recovery would report them as
+        // lost.
         self.discard_journaled(if keep_files { &segments } else { &segments[..=at] }, synced)?;
         self.lower_manifest(end)?;
         self.lower_checkpoints(end)?;
@@ -85,6 +91,7 @@ impl Log {
             file.save_tail(&self.disk, position.unwrap_or(0).into(), &to)?;
             self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
         }
+        // Newest first, so that an interrupted truncation leaves no hole.
         for later in segments[at + usize::from(!is_removed)..].iter().rev() {
             self.remove_segment(later, discarded_end)?;
         }
@@ -97,6 +104,8 @@ impl Log {
         }
         let active = Arc::clone(self.state.read().active());
         unless_corrupt(&self.disk, active.file(&self.disk, Kind::Log))?;
+        // Later snapshots describe removed batches. The syncs precede the next append, so that a
+        // crash cannot bring removed files or bytes back among newer records.
         self.remove_snapshots(|at| at > end)?;
         self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
         active.sync_batches(&self.disk)?;
@@ -129,6 +138,8 @@ impl Log {
                 let damage = Damage::Offset { found: next, expected: end };
                 return Err(segment.corrupt(disk, Kind::Log, position as usize, damage));
             }
+            // This batch starts below `offset`, so it is removed only if its CRC confirms its last
+            // offset.
             if cut.is_some() && next < offset {
                 let checked = segment.scan(disk, position)?.next_batch().map(drop);
                 checked.map_err(|failure| failure.into_error(disk, &segment.path(Kind::Log)))?;
@@ -164,6 +175,8 @@ impl Log {
         (state.log_end_offset, state.active_bytes) = (end, position.unwrap_or(0));
         state.durable.truncate(end);
         state.recovery_point = state.recovery_point.min(end);
+        // Makes concurrent reads retry, and keeps a concurrent flush from raising the recovery
+        // point.
         state.generation += 1;
         if state.epochs.truncate_from_end(end) {
             self.epochs_dirty.store(true, Ordering::Release);
@@ -216,7 +229,7 @@ impl Log {
     /// Drops all records; the next one gets `offset`.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn truncate_fully_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
         let (_files, _appender) = (self.lock_files(), self.appender());
         self.check_open()?;
@@ -253,6 +266,8 @@ impl Log {
             (state.log_end_offset, state.active_bytes) = (offset, 0);
             state.durable.truncate(offset);
             state.recovery_point = offset;
+            // The old segments still exist. If a checkpoint stored the new recovery point now, a
+            // start after a crash would take them for flushed.
             state.is_starting_over = true;
             state.generation += 1;
             state.epochs = Default::default();
@@ -306,12 +321,12 @@ impl Log {
         Ok(())
     }
 
-    /// Raises the log start offset (DeleteRecords) and removes the segments that lie below.
+    /// Raises the log start offset (DeleteRecords) and removes the segments below it.
     ///
     /// The new start survives a restart once the directory's checkpoints were written.
     ///
     /// # Errors
-    /// `OffsetOutOfRange` where `to` lies beyond `high_watermark`; else where the disk fails.
+    /// `OffsetOutOfRange` if `to` is beyond `high_watermark`, or the failure of the disk.
     pub fn delete_records(&self, to: Offset, high_watermark: Offset) -> Result<Offset, LogError> {
         let _files = self.lock_files();
         self.check_open()?;
@@ -328,18 +343,18 @@ impl Log {
         Ok(self.log_start_offset())
     }
 
-    /// Raises the log start offset, as far as the log's end. The segments below go with the next
-    /// [`Self::apply_retention`].
+    /// Raises the log start offset, at most to the log's end. The next [`Self::apply_retention`]
+    /// removes the segments below it.
     pub fn raise_start(&self, to: Offset) {
         let mut state = self.state.write();
         state.log_start_offset = to.min(state.log_end_offset).max(state.log_start_offset);
     }
 
-    /// Removes old segments by `retention.ms` and `retention.bytes`, never beyond
-    /// `high_watermark`; returns how many went.
+    /// Removes old segments by `retention.ms` and `retention.bytes`, never beyond `high_watermark`.
+    /// Returns their number.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn apply_retention(&self, now_ms: i64, high_watermark: Offset) -> Result<usize, LogError> {
         self.apply_retention_with(now_ms, true, high_watermark)
     }
@@ -357,6 +372,7 @@ impl Log {
         }
         let _files = self.lock_files();
         self.check_open()?;
+        // It reads a segment, so it runs before appends are blocked.
         self.measure_deleted();
         let appender = self.appender();
         self.check_open()?;
@@ -387,6 +403,7 @@ impl Log {
             // Only a closed segment can be removed, now or by the next deletion.
             appender.roll(end, now_ms)?;
         }
+        // Appends continue while the segments are synced and removed.
         drop(appender);
         self.remove_below_start()
     }
@@ -415,7 +432,7 @@ impl Log {
         }
     }
 
-    /// How many segments from the oldest on may go.
+    /// The number of segments, from the oldest on, that retention may remove.
     fn expired(
         &self,
         config: &crate::config::LogConfig,
@@ -436,7 +453,9 @@ impl Log {
                 && now_ms
                     .and_then(|now_ms| state.retained_ms(segment, end, now_ms))
                     .is_some_and(|age_ms| age_ms > config.retention_ms);
+            // Retention by size never takes the log below `retention.bytes`.
             let too_much = excess >= size;
+            // Only a prefix can be removed, so the first segment that stays ends the search.
             if end > high_watermark || end == segment.base || !(too_old || too_much) {
                 break;
             }
@@ -446,8 +465,8 @@ impl Log {
         expired
     }
 
-    /// Removes segments that lie wholly below the log start offset; returns how many. For whoever
-    /// holds the files' lock.
+    /// Removes the segments that are wholly below the log start offset, and returns their number.
+    /// The caller holds the files' lock.
     fn remove_below_start(&self) -> Result<usize, LogError> {
         self.remove_below(Offset::ZERO)
     }
@@ -495,6 +514,7 @@ impl Log {
             }
             return Ok(0);
         }
+        // The manifest stops listing the segments first, or recovery would report them as missing.
         self.write_manifest()?;
         // Oldest first, so that a crash never leaves a hole.
         removed.iter().try_for_each(|segment| self.remove_segment(segment, None))?;

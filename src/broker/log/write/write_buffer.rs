@@ -147,6 +147,8 @@ impl WriteBuffer {
             return Ok(());
         }
         let _writing = self.writing.lock();
+        // The chunks stay in the buffer during the write, so readers find each byte in at least one
+        // place. Appends continue meanwhile, and only the chunks that were written are removed.
         let chunks: Vec<_> = self.chunks.lock().iter().cloned().collect();
         let Some((first, last)) = chunks.first().zip(chunks.last()) else { return Ok(()) };
         let mut parts: Vec<_> = chunks.iter().map(|chunk| IoSlice::new(&chunk.bytes)).collect();

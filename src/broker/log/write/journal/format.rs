@@ -118,6 +118,7 @@ impl FrameBuilder {
         let frame = self.blocks(frame_bytes(entries_bytes));
         let (header, rest) = frame.split_at_mut(FRAME_HEADER_BYTES);
         let (entries, padding) = rest.split_at_mut(entries_bytes);
+        // The buffer is reused, so it still has bytes of earlier frames.
         padding.fill(0);
         header.copy_from_slice(&frame_header(salt, entries));
         frame
@@ -149,6 +150,8 @@ impl FrameBuilder {
     /// The first `len_bytes` of the aligned buffer, which keeps its content when it grows.
     fn blocks(&mut self, len_bytes: usize) -> &mut [u8] {
         if self.start + len_bytes > self.buffer.len() {
+            // A `Vec<u8>` is not aligned to a block, so it gets spare bytes and the frame starts
+            // within it.
             let mut grown = vec![0; len_bytes.next_power_of_two() + 2 * BLOCK_BYTES];
             let start = grown.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
             let kept = &self.buffer[self.start..];

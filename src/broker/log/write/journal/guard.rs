@@ -64,6 +64,7 @@ impl LogDirectory {
     pub fn check_journal(&self) -> Result<(), LogError> {
         self.replace_detached_journal()?;
         let (disk, writer) = (&*self.disk, &self.disk.journal.writer);
+        // The checks are copies, so that the writer's lock is not held over their reads and syncs.
         let checks: Vec<_> = writer.lock().generations().map(Check::begin).collect();
         for check in checks {
             if let Some((file, _, true)) = &check.receipts {
@@ -89,6 +90,7 @@ impl LogDirectory {
             let next = active.logs.values().cycle().skip(turn as usize % count.max(1));
             logs.extend(next.take(count.min(CHECKED_LOGS_MAX)).filter_map(|it| it.log.upgrade()));
         }
+        // After the writer's lock is released, because a log's own locks precede it (`locks`).
         logs.iter().try_for_each(|log| match log.reattach(log.log_end_offset()) {
             Err(LogError::Closed(_)) => Ok(()),
             result => result,
@@ -103,6 +105,7 @@ impl LogDirectory {
 
     /// Frees both files, because `path` cannot be relied on.
     fn replace_journal(&self, path: &str) -> Result<(), LogError> {
+        // Each call frees only the older file.
         FILES.iter().try_for_each(|_| self.reclaim_journal())?;
         let cause = "it was removed, replaced or changed while it was in use; the journaled \
                      records are now synced in their segments";

@@ -14,6 +14,7 @@
 //!   the journal's entries for it.
 //! - A generation or a discard entry takes effect only once the file's [`Anchor`] records it.
 //! - No commit writes to a file that has lost its name or its end (`guard`).
+#![cfg_attr(doc, doc = include_str!("journal.md"))]
 
 mod format;
 mod guard;
@@ -137,6 +138,8 @@ fn remove_files(disk: &Disk, slots: impl IntoIterator<Item = usize>) -> Result<(
     for path in receipts::FILES {
         disk.run(Operation::Remove, path, |dir| dir.remove_file(path))?;
     }
+    // Callers pass the older file first. If it outlived the newer one, it would lack the discard
+    // entries that cancel its appends.
     slots.into_iter().try_for_each(|slot| {
         disk.run(Operation::Remove, FILES[slot], |dir| {
             dir.remove_file(FILES[slot])?;
@@ -167,6 +170,8 @@ impl Disk {
         if !self.journal.writer.lock().generations().any(has_entries) {
             return Ok(());
         }
+        // Without the writer's lock, so that commits continue. A reclaim may free the entries
+        // meanwhile, hence the second check.
         sync()?;
         let mut writer = self.journal.writer.lock();
         if !writer.generations().any(has_entries) {
@@ -177,8 +182,11 @@ impl Disk {
         writer.discard(log, below);
         let (slot, end) = writer.write_frame(self).map(|active| (active.slot, active.end))?;
         writer.anchor(self)?;
+        // With this count, replay notices a lost discard entry and skips what it may have
+        // cancelled.
         if let Some(anchor) = &mut self.state().journal[slot] {
-            (anchor.end, anchor.discards) = (end, anchor.discards + 1);
+            anchor.end = end;
+            anchor.discards += 1;
         }
         for generation in writer.generations() {
             if below == ALL_SEGMENTS {
@@ -251,6 +259,7 @@ impl LogDirectory {
         }
         let mut writer = journal.writer.lock();
         let mut remaining = logs.iter().enumerate().filter(|(_, log)| self.stores(log)).peekable();
+        // Up to this size, a frame still has space for the largest entry.
         let full_bytes = ENTRIES_MAX_BYTES - APPEND_MAX_BYTES as usize - ENTRY_OVERHEAD_MAX_BYTES;
         while remaining.peek().is_some()
             && journal.is_enabled.load(Ordering::Acquire)
@@ -263,6 +272,8 @@ impl LogDirectory {
             while writer.frame.entries_bytes() <= full_bytes
                 && let Some((index, log)) = remaining.next()
             {
+                // Read under the writer's lock. A truncation changes the state before it takes that
+                // lock, so either it finds this entry and cancels it, or the log yields none here.
                 let Some(unflushed) = log.journal_entry() else { continue };
                 if unflushed.bytes.is_empty() {
                     is_durable[index] = true;
@@ -290,6 +301,8 @@ impl LogDirectory {
                 Err(error) if error.is_no_space() => break,
                 written => written?,
             }
+            // Only now, with the frame synced and its generation anchored, would replay find the
+            // entries.
             for (index, log, unflushed) in added {
                 writer.check_durable(&log.name);
                 log.state.write().durable.advance(&unflushed.to);
@@ -358,9 +371,12 @@ impl LogDirectory {
         }
         // The deletions must be durable too, or those logs could return without their records.
         self.sync_names()?;
+        // The anchor is removed before the header is zeroed. Replay ignores a file without an
+        // anchor, but takes an anchor without a matching header for damage.
         disk.update_state(|state| state.journal[slot] = None)?;
         write(disk, slot, &*file, 0, FrameBuilder::default().padded(&[], BLOCK_BYTES))?;
         sync(disk, slot, &*file)?;
+        // Last, because the next generation may then overwrite the file.
         let mut writer = journal.writer.lock();
         writer.retired = None;
         journal.publish(&writer);
@@ -372,8 +388,10 @@ impl LogDirectory {
         let journal = &self.disk.journal;
         let mut writer = journal.writer.lock();
         journal.is_enabled.store(false, Ordering::Release);
+        // The next generation would have reused the older file.
         let older = usize::from(writer.next_generation % 2 == 1);
         let Writer { files, .. } = std::mem::take(&mut *writer);
+        // Before the removal, because an anchor without its file counts as damage.
         self.disk.update_state(|state| (state.journal, state.may_buffer) = ([None; 2], false))?;
         remove_files(&self.disk, [older, 1 - older].into_iter().filter(|at| files[*at].is_some()))
     }

@@ -101,6 +101,7 @@ impl ReceiptWriter {
         let header = frame_header(salt, body);
         let position = self.end;
         self.end += (header.len() + body.len()) as u64;
+        // The terminator is outside the CRC and beyond `end`, so the next receipt overwrites it.
         body.put_slice(&terminator(salt));
         self.file.write_at(position, &mut [IoSlice::new(&header), IoSlice::new(body)])
     }

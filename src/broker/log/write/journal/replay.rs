@@ -94,6 +94,8 @@ impl LogDirectory {
         if let Some(gap) = survey.last_gap {
             replay.record_gap(gap)?;
         }
+        // The write that drops the anchors also stores the missing logs. A crash before it only
+        // repeats the replay.
         disk.update_state(|state| (state.journal, state.may_buffer) = ([None; 2], false))?;
         for &slot in &survey.existing {
             if has_unused_entries || survey.damage.contains_key(&slot) {
@@ -120,6 +122,7 @@ impl<'a> Replay<'a> {
                 }
             };
             let file = FILES[frame.slot];
+            // The survey kept only the frames' positions, so that one frame at a time is in memory.
             let entries = frame
                 .read(&mut buffer)
                 .map_err(|error| disk.failed(Operation::Read, file, error))?
@@ -143,6 +146,7 @@ impl<'a> Replay<'a> {
     fn note_lost(&mut self, frame: usize, summaries: &[Summary]) -> Result<(), LogError> {
         for (index, summary) in summaries.iter().enumerate() {
             if let Summary::Append { log, topic_id, end } = summary
+                // A receipt names no segment, so its last offset stands in for the base offset.
                 && self.survey.is_valid((frame, index), log, end.plus(-1))
             {
                 self.advance(log, *topic_id, *end, frame)?.has_lost_entry = true;
@@ -177,6 +181,7 @@ impl<'a> Replay<'a> {
     /// The directory with the log to which this journal's entries belong.
     fn find(&self, name: &str, topic_id: TopicId) -> Result<Option<&'a LogDirectory>, LogError> {
         let home = self.relocations.home(self.directory, name);
+        // The name comes from the disk and becomes part of a path.
         let Some(home) = home.filter(|_| is_log_name(name) && !name.contains('/')) else {
             return Ok(None);
         };
@@ -233,6 +238,7 @@ impl<'a> Replay<'a> {
         let (directory, disk) = (self.directory, &*self.directory.disk);
         let cache_id = disk.run(Operation::Read, "", |dir| Ok(dir.cache_id()))?;
         let anchor = disk.state().journal.into_iter().flatten().next();
+        // Unbuffered appends reach their segments before the journal, and `sync` has synced those.
         if anchor.is_some_and(|anchor| anchor.is_cached(cache_id)) && !disk.state().may_buffer {
             info!(
                 directory = disk.location(),

@@ -122,6 +122,7 @@ impl Survey {
             sources.push((slot, exists, file, header, anchor));
         }
         sources.sort_by_key(|(.., anchor)| anchor.map(|anchor| anchor.generation));
+        // Without anchors, only the newer file's header records how far the older one reached.
         if let [(.., Some(older)), (.., Some(newer), _)] = &mut sources[..]
             && anchors.is_none()
         {
@@ -161,6 +162,8 @@ impl Survey {
             let read = frame.read(&mut buffer);
             errors += u32::from(read.is_err());
             is_end_unreadable |= read.is_err() && (position == end || errors == READ_ERRORS_MAX);
+            // The scan continues at the next block. A later intact frame proves that this one was
+            // synced and then damaged, because only the last frame can be torn.
             let Ok(Some(entries)) = read else {
                 position += BLOCK_BYTES as u64;
                 continue;
@@ -192,6 +195,8 @@ impl Survey {
         } else if is_partial {
             self.incomplete = Some((slot, end));
         }
+        // A discard entry is lost. It may have cancelled any entry before the gap, and replaying
+        // such an entry would write old bytes over newer ones.
         if scan.discards < anchor.discards {
             self.first_safe = self.last_gap.unwrap_or(self.frames.len());
         }
@@ -235,6 +240,7 @@ impl Survey {
     ) {
         scan.discards += u64::from(position < scan.anchor.end);
         let of_log = self.discards.entry(log.to_owned()).or_default();
+        // The new entry cancels everything that an earlier one with at most the same bound does.
         of_log.retain(|(_, earlier)| *earlier > below);
         of_log.push(((self.frames.len(), index), below));
         if below == ALL_SEGMENTS {

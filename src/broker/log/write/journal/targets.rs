@@ -74,6 +74,8 @@ impl<'a> Targets<'a> {
         let position = u64::from(place.position);
         let disk = &*home.disk;
         let Some(target) = self.target(place, end)? else { return Ok(0) };
+        // The bytes before an entry were durable, so the file has lost some. If a lost frame can
+        // explain that, its receipt or `record_gap` accounts for the loss.
         if position > target.len_bytes {
             // The old layout cannot record the loss. The log's recovery finds that it ends early.
             if disk.has_old_layout() {
@@ -110,6 +112,8 @@ impl<'a> Targets<'a> {
             Some(known) => known,
             None => Target::open(disk, place, Open::Existing)?,
         };
+        // Retention writes no discard entry, so a missing segment is a loss only above the log's
+        // start.
         let records_deletions = disk.state().has_all_copies;
         if target.is_none() && records_deletions && end > self.local_start(place.log)? {
             suspect(self.home, place)?;

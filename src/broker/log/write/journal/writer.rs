@@ -114,9 +114,12 @@ impl Writer {
             self.files[slot] = disk.run_optional(Operation::Open, path, open)?;
         }
         if self.files[slot].is_none() {
+            // A zeroed header marks a free file. `replace` also syncs the name, which a commit does
+            // not.
             disk.replace(path, &[0; BLOCK_BYTES])?;
             self.files[slot] = Some(disk.run(Operation::Open, path, open)?);
         }
+        // The file is overwritten in place. A new salt keeps its old bytes from passing as frames.
         let salt = self.salts.as_mut().expect("the journal is enabled").random();
         let previous_bytes = self.retired.as_ref().map_or(0, |retired| retired.end);
         let header = Header { generation, salt, previous_bytes }.encode();
@@ -141,6 +144,7 @@ impl Writer {
 
     /// Writes and syncs the frame that was built. If that lacks space, the next frame takes its place.
     pub(super) fn write_frame(&mut self, disk: &Disk) -> Result<&mut Generation, LogError> {
+        // Taken first, so that a failure leaves no entries behind for the next frame's receipt.
         let summaries = std::mem::take(&mut self.summaries);
         self.activate(disk).inspect_err(|_| self.frame.truncate(0))?;
         let active = self.active.as_mut().expect("a generation is active");
@@ -161,11 +165,15 @@ impl Writer {
             let zeros = self.frame.padded(&[], step as usize);
             let extended = write(disk, active.slot, &**file, active.end, zeros);
             *len_bytes = active.end + if extended.is_ok() { step } else { 0 };
+            // The zeros only make later syncs cheaper, so the frame does not depend on them.
             unless_no_space(extended)?;
         }
         if !skips_sync {
             sync(disk, active.slot, &**file)?;
         }
+        // After the sync, so that a receipt never names a frame that a crash could lose. The
+        // `ReceiptWriter` is put back only if it succeeds, because its position is wrong after an
+        // error.
         if let Some(mut receipts) = active.receipts.take() {
             let salt = active.salt;
             let lengths = (active.end, *len_bytes);
@@ -185,6 +193,7 @@ impl Writer {
             let anchor = Anchor::new(state.journal_generations, active.salt);
             state.journal_generations += 1;
             state.journal[active.slot] = Some(Anchor { end: active.end, cache_id, ..anchor });
+            // The retired file gets no more frames, so its anchor can now have its final length.
             if let Some(retired) = &self.retired
                 && let Some(anchor) = &mut state.journal[retired.slot]
             {
@@ -206,6 +215,7 @@ impl Writer {
         };
         let before = self.frame.entries_bytes();
         let data = self.frame.append(place, bytes.end - bytes.start);
+        // If the write buffer has all of the bytes, the file need not be opened.
         let is_read = segment.buffer.read_at(bytes.start.into(), data) == (0, data.len())
             || segment.file(&log.disk, Kind::Log).is_ok_and(|file| {
                 segment.read_batches(&log.disk, &*file, u64::from(bytes.start), data).is_ok()
