@@ -171,21 +171,20 @@ need_node() {
   export PATH=$prefix/bin:$PATH
 }
 
-# Installs the console's packages in the cache, links them into src/console/web, and generates the
-# types of its API.
+# Installs the packages in src/console/web, unless they match its lock file.
 need_console_packages() {
-  local web=$ROOT/src/console/web packages
-  packages=$CACHE/console-npm-$(sha256sum <"$web/package-lock.json" | cut -c 1-12)
-  need_node || return 1
-  if [ ! -f "$packages/installed" ]; then
-    say "installing the console's packages"
-    mkdir -p "$packages" && cp "$web"/package{,-lock}.json "$packages" || return 1
-    (cd "$packages" && npm ci --silent --no-audit --no-fund --ignore-scripts) || return 1
-    touch "$packages/installed"
-  fi
+  need_node && exclusively console-npm install_console_packages
+}
+
+install_console_packages() {
+  local web=$ROOT/src/console/web
+  local installed=$web/node_modules/.installed-lock.json
+  if cmp -s "$web/package-lock.json" "$installed"; then return 0; fi
+  say "installing the console's packages"
+  # If it is a symbolic link, npm would empty its target.
   rm -rf "$web/node_modules"
-  ln -s "$packages/node_modules" "$web/node_modules"
-  node "$web/api-types.js"
+  npm --prefix "$web" ci --loglevel error --prefer-offline --no-audit --no-fund --ignore-scripts >/dev/null &&
+    cp "$web/package-lock.json" "$installed"
 }
 
 # Puts mdBook on PATH, and exports the directory of Mermaid's package as MERMAID.

@@ -1,5 +1,5 @@
 // Writes the TypeScript types of the schemas in ../api/*/openapi.json. The output is not committed:
-// scripts/console and scripts/lint run this file first, so that the types cannot be out of date.
+// `npm ci` writes it for editors, and `npm run lint` writes it again before it checks the types.
 
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import openapiTS, { astToString } from "openapi-typescript";
