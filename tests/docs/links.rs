@@ -29,8 +29,10 @@ fn files(directory: &str) -> Vec<PathBuf> {
     files
 }
 
+/// The guides in `docs`, and the design pages beside the crates.
 fn manual_pages() -> Vec<PathBuf> {
-    files("docs").into_iter().filter(|path| is_markdown(path)).collect()
+    let files = ["docs", "src", "raft-tests"].into_iter().flat_map(files);
+    files.filter(|path| is_markdown(path)).collect()
 }
 
 /// The targets of inline links and images, ignoring code spans.
@@ -79,7 +81,8 @@ fn resolves(page: &Path, target: &str) -> bool {
 
 #[test]
 fn every_relative_link_resolves() {
-    let mut pages = Vec::from(["README.md", "ARCHITECTURE.md", "CHANGELOG.md"].map(in_repository));
+    let top_level = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"];
+    let mut pages = Vec::from(top_level.map(in_repository));
     pages.extend(manual_pages());
     let mut broken = Vec::new();
     for page in &pages {
@@ -135,7 +138,7 @@ fn named_addresses(text: &str) -> Vec<String> {
     let text = text.replace("\\\"", "\"");
     let is_part = |c: char| c.is_ascii_alphanumeric() || "/.#-_".contains(c);
     let mut addresses = Vec::new();
-    for (at, _) in text.match_indices("docs/") {
+    for (at, _) in ["docs/", "src/"].into_iter().flat_map(|folder| text.match_indices(folder)) {
         let (before, rest) = text.split_at(at);
         let address = rest.split(|c| !is_part(c)).next().unwrap_or(rest).trim_end_matches('.');
         if !address.contains(".md") || before.trim_end_matches(is_part).ends_with("https:") {
@@ -168,8 +171,9 @@ fn every_page_that_the_source_or_a_shipped_file_names_exists() {
 fn the_checker_finds_the_addresses_in_a_text() {
     let text = r#"See docs/a.md. `docs/b/c.md#d`, docs/runbooks, https://example.com/docs/e.md
         and \"Run it\" in \
-        /usr/share/doc/ottla/docs/f.md"#;
-    assert_eq!(named_addresses(text), ["docs/a.md", "docs/b/c.md#d", "docs/f.md#run-it"]);
+        /usr/share/doc/ottla/docs/f.md, src/g/README.md and src/g/lib.rs"#;
+    let expected = ["docs/a.md", "docs/b/c.md#d", "docs/f.md#run-it", "src/g/README.md"];
+    assert_eq!(named_addresses(text), expected);
 }
 
 #[test]
@@ -187,7 +191,11 @@ fn the_index_lists_every_page() {
     let docs = in_repository("docs");
     let index = docs.join("README.md");
     let targets = link_targets(&Page::read(&index).prose);
-    let listed: BTreeSet<PathBuf> = targets.iter().map(|target| docs.join(target)).collect();
+    let path = |target: &String| match target.strip_prefix("../") {
+        Some(outside) => in_repository(outside),
+        None => docs.join(target),
+    };
+    let listed: BTreeSet<PathBuf> = targets.iter().map(path).collect();
     let mut pages = manual_pages();
     pages.retain(|page| *page != index && !listed.contains(page));
     assert!(pages.is_empty(), "add these pages to docs/README.md: {pages:?}");
