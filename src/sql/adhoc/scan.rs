@@ -37,11 +37,11 @@ use crate::{
     encoding,
     expression::arrow,
     format::{Decoder, renamed_header},
-    model::{Event, Rejected, RejectedAt, Result, Row, SourceKind, Value},
+    model::{Event, Rejected, RejectedAt, Removal, RemovedRows, Result, Row, SourceKind, Value},
 };
 
 /// The memory of a table's key and row in the map, beyond their bytes.
-const ENTRY_BYTES: usize = 96;
+const ENTRY_BYTES: usize = 104;
 
 pub(super) struct Provider {
     table: Arc<Table>,
@@ -259,6 +259,7 @@ impl PartitionStream for Share {
             ),
             decoder,
             latest: IndexMap::new(),
+            removed: RemovedRows::default(),
             finished: VecDeque::new(),
             memory: MemoryConsumer::new("table").register(context.memory_pool()),
         });
@@ -276,8 +277,9 @@ struct Cursor {
     scan: Arc<Scan>,
     reader: Reader,
     decoder: Option<Decoder>,
-    /// For a table, the encoded row of each key in the current partition.
-    latest: IndexMap<Vec<u8>, Vec<u8>>,
+    /// For a table, the offset and the encoded row of each key in the current partition.
+    latest: IndexMap<Vec<u8>, (i64, Vec<u8>)>,
+    removed: RemovedRows,
     /// The rows of a table's partition that was read to its end.
     finished: VecDeque<Vec<u8>>,
     /// Covers `latest` and `finished`.
@@ -331,8 +333,17 @@ impl Cursor {
             };
             match event {
                 Err(rejected) => {
+                    let Some(decoder) = &mut self.decoder else {
+                        (scan.table.on_rejected)(rejected);
+                        continue;
+                    };
+                    // An empty partition has no extent, and no rows to order a `TRUNCATE` among.
+                    let removal = decoder.removal(record, scan.table.extents.len() as i32).await;
+                    if let Some(removal) = removal.map_err(to_datafusion)? {
+                        self.remove(removal, record.offset);
+                        continue;
+                    }
                     (scan.table.on_rejected)(rejected);
-                    let Some(decoder) = &mut self.decoder else { continue };
                     let tombstone = decoder.tombstone(partition, record).await;
                     if let Some(event) = tombstone.map_err(to_datafusion)? {
                         self.apply(partition, record, event)?;
@@ -358,7 +369,10 @@ impl Cursor {
             }
         }
         if is_last {
-            self.finished = std::mem::take(&mut self.latest).into_values().collect();
+            let removed = std::mem::take(&mut self.removed);
+            removed.check(&scan.table.source, partition).map_err(to_datafusion)?;
+            self.finished =
+                std::mem::take(&mut self.latest).into_values().map(|(_, row)| row).collect();
         }
         (rows > 0).then(|| scan.batch(&cells, rows)).transpose()
     }
@@ -380,12 +394,25 @@ impl Cursor {
             self.scan.project(partition, record, &mut event, &mut row);
             let row = encoding::encode_row(&row);
             self.memory.try_grow(size(&row, key_bytes))?;
-            self.latest.insert(key, row)
+            self.latest.insert(key, (record.offset, row))
         } else {
             self.latest.swap_remove(&key)
         };
-        self.memory.shrink(old.map_or(0, |row| size(&row, key_bytes)));
+        self.memory.shrink(old.map_or(0, |(_, row)| size(&row, key_bytes)));
         Ok(())
+    }
+
+    fn remove(&mut self, removal: Removal, offset: i64) {
+        if !self.removed.apply(removal, offset) {
+            return;
+        }
+        let mut freed = 0;
+        self.latest.retain(|key, (offset, row)| {
+            let is_removed = self.removed.contains(*offset);
+            freed += if is_removed { ENTRY_BYTES + key.len() + row.capacity() } else { 0 };
+            !is_removed
+        });
+        self.memory.shrink(freed);
     }
 
     fn next_finished(&mut self) -> FusionResult<RecordBatch> {

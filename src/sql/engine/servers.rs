@@ -5,6 +5,7 @@ mod gaps;
 mod identity;
 mod losses;
 mod records;
+mod removals;
 mod resources;
 mod semantics;
 mod sink_schemas;

@@ -9,7 +9,7 @@ const EXACT_PREFIX: &str = "__ottla.exact.";
 /// PostgreSQL's WAL lacks the value of these, because an update has not changed it.
 const STAND_IN_PREFIXES: [&str; 2] = ["__ottla.unchanged.", "__ottla.missing."];
 /// The field of a change event that has that row.
-pub(super) const NEW_ROW: &str = "after";
+const NEW_ROW: &str = "after";
 
 /// Fails if the query reads such a field. `is_read` takes the index of a value column, and that of
 /// the field if it is in a struct.

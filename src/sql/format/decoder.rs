@@ -20,7 +20,7 @@ use super::{
 };
 use crate::model::{
     Codec, Copying, Error, ErrorKind, Event, Headers, NullableRepresentation, Original, Rejected,
-    RejectedAt, Result, Source, SourceKind, THROW_ON_INVALID_TIMESTAMP, Value,
+    RejectedAt, Removal, Result, Source, SourceKind, THROW_ON_INVALID_TIMESTAMP, Value,
 };
 
 /// Reads a source's records.
@@ -44,6 +44,7 @@ pub(crate) struct Decoder {
     losses: [Losses; 2],
     /// What the last call of [`decode`](Self::decode) has kept for copying, by offset.
     originals: VecDeque<(i64, [Option<Original>; 2])>,
+    removals: removals::Detector,
 }
 
 enum Reader {
@@ -187,6 +188,7 @@ impl Decoder {
             forwarded: Vec::new(),
             losses: Default::default(),
             originals: VecDeque::new(),
+            removals: removals::Detector::new(registry),
             source,
         })
     }
@@ -209,6 +211,10 @@ impl Decoder {
             passed.filter_map(|(from, to)| from.filter(|it| is_forwarded(it, &to.name))).collect();
         (self.is_persistent, self.copying) = (true, copying);
         self
+    }
+
+    pub(crate) fn source(&self) -> &Source {
+        &self.source
     }
 
     pub(crate) fn kind(&self) -> SourceKind {
@@ -283,6 +289,19 @@ impl Decoder {
             });
         }
         Ok(())
+    }
+
+    /// The removal that a table's record stands for, if [`decode`](Self::decode) has rejected it.
+    /// `partitions` is the topic's count. Always `None` if the query matches ksqlDB, which skips them.
+    pub(crate) async fn removal(
+        &mut self,
+        record: &ConsumedRecord,
+        partitions: i32,
+    ) -> Result<Option<Removal>> {
+        if record.key.is_some() || self.source.kind == SourceKind::Stream || self.is_lossy {
+            return Ok(None);
+        }
+        self.removals.read(&self.source, record, partitions).await
     }
 
     /// What takes the place of a table's record that [`decode`](Self::decode) has rejected, because its

@@ -1,44 +1,36 @@
-//! The records with which a capture removes rows without their keys: a `TRUNCATE`, and a repair.
-//!
-//! A table's state has no offsets, so it cannot find those rows. Each is a failed record instead, whose
-//! offset separates the rows that may be stale from the current ones. For a repair, that is its first marker.
+//! Recognizes the records that are a [`Removal`]. None of them has a key.
+
+use std::sync::Arc;
 
 use ottla_client::{ConsumedRecord, Header};
 
-use super::approximate::NEW_ROW;
-use crate::model::{Error, Source, SourceKind};
+use super::{Decoder, Registry};
+use crate::model::{
+    Codec, Column, Error, Format, MATCH_KSQLDB, Removal, Result, Source, SourceKind, SqlType, Value,
+};
 
 /// The header of a record without a key and a value, with which a capture marks a table's snapshot.
 const REPAIR_HEADER: &str = "__ottla.repair";
+/// The header of a `TRUNCATE` that `DebeziumTransform` has flattened.
+const TRUNCATE_HEADER: &str = "__ottla.truncate";
 
-/// False for the markers that mean nothing to a source of this kind.
+/// False for a repair's markers, unless the source is a table.
 pub(super) fn is_read(record: &ConsumedRecord, kind: SourceKind) -> bool {
-    let is_last = |marker: &Header| {
-        let text = marker.value.as_deref().unwrap_or_default();
-        serde_json::from_slice::<serde_json::Value>(text).is_ok_and(|it| it["phase"] == "end")
-    };
-    // No row precedes a partition's first record.
-    marker(record).is_none_or(|it| kind == SourceKind::Table && record.offset > 0 && !is_last(it))
+    kind == SourceKind::Table || marker(record).is_none()
 }
 
 /// Rejects a table's record that has no key.
 pub(super) fn keyless(table: &Source, record: &ConsumedRecord) -> Error {
     let name = &table.name;
-    let has_changes = table.values.iter().any(|it| it.name.eq_ignore_ascii_case(NEW_ROW));
-    let event = match marker(record) {
-        Some(_) => "a capture's repair starts here",
-        None if has_changes => "the record has no key, like a TRUNCATE",
-        None => {
-            return Error::data(format!(
-                "a record of table {name} has no key; produce it with one, or declare a stream"
-            ));
+    Error::data(match marker(record) {
+        Some(_) if table.is_lossy() => format!(
+            "table {name} ignores a capture's repair, so it may keep deleted rows; create the table \
+             and the query without {MATCH_KSQLDB}"
+        ),
+        _ => {
+            format!("a record of table {name} has no key; produce it with one, or declare a stream")
         }
-    };
-    Error::data(format!(
-        "{event}, and table {name} keeps the rows that it removes, so a row without a later record \
-         may be stale; create the query again with a condition that ROWOFFSET exceeds this \
-         record's offset in its partition"
-    ))
+    })
 }
 
 fn marker(record: &ConsumedRecord) -> Option<&Header> {
@@ -46,4 +38,85 @@ fn marker(record: &ConsumedRecord) -> Option<&Header> {
         return None;
     }
     record.headers.iter().find(|header| &*header.name == REPAIR_HEADER)
+}
+
+fn parse_marker(marker: &Header) -> Option<Removal> {
+    let json: serde_json::Value = serde_json::from_slice(marker.value.as_deref()?).ok()?;
+    let id = json["id"].as_i64()?;
+    match json["phase"].as_str()? {
+        "begin" => Some(Removal::Begin(id)),
+        "end" => Some(Removal::End(id)),
+        _ => None,
+    }
+}
+
+/// Finds the removals among one table's records.
+pub(super) struct Detector {
+    registry: Registry,
+    /// Reads [`change_events`]. Most tables never need it.
+    decoder: Option<Box<Decoder>>,
+}
+
+impl Detector {
+    pub(super) fn new(registry: &Registry) -> Self {
+        Self { registry: registry.clone(), decoder: None }
+    }
+
+    /// See [`Decoder::removal`].
+    pub(super) async fn read(
+        &mut self,
+        table: &Source,
+        record: &ConsumedRecord,
+        partitions: i32,
+    ) -> Result<Option<Removal>> {
+        if let Some(marker) = marker(record) {
+            return Ok(parse_marker(marker));
+        }
+        let is_truncate = record.headers.iter().any(|header| &*header.name == TRUNCATE_HEADER)
+            || self.has_truncate_event(table, record).await?;
+        let truncate = if partitions == 1 { Removal::Truncate } else { Removal::UnorderedTruncate };
+        Ok(is_truncate.then_some(truncate))
+    }
+
+    async fn has_truncate_event(
+        &mut self,
+        table: &Source,
+        record: &ConsumedRecord,
+    ) -> Result<bool> {
+        let Self { registry, decoder } = self;
+        let decoder = match decoder {
+            Some(decoder) => decoder,
+            None => decoder.insert(Decoder::new(Arc::new(change_events(table)), registry)?.into()),
+        };
+        let mut events = Vec::new();
+        decoder.decode(0, std::slice::from_ref(record), &[], &mut events).await?;
+        let row = events.pop().and_then(|event| event.ok()?.row).unwrap_or_default();
+        // An ordinary record can have a field `op` too, and must not empty its table.
+        let is_truncate = |fields: &[Value]| matches!(fields, [Value::String(op), Value::Struct(_), ..] if &**op == "t");
+        let is_in_payload =
+            matches!(row.get(2), Some(Value::Struct(fields)) if is_truncate(fields));
+        Ok(is_in_payload || is_truncate(&row))
+    }
+}
+
+/// A stream on the table's topic with the fields that identify a change event, because the table need
+/// not declare them. `PAYLOAD` has them if the table reads a connector's JSON with its schema as `JSON`.
+fn change_events(table: &Source) -> Source {
+    let origin = SqlType::Struct(vec![Column::new("CONNECTOR", SqlType::String)]);
+    let mut values = vec![Column::new("OP", SqlType::String), Column::new("SOURCE", origin)];
+    values.push(Column::new("PAYLOAD", SqlType::Struct(values.clone())));
+    let format = &table.value_format;
+    let mut stream = Source {
+        kind: SourceKind::Stream,
+        keys: Vec::new(),
+        values,
+        headers: Vec::new(),
+        value_format: Format::of(if format.has_schemas() { format.codec } else { Codec::Json }),
+        window: None,
+        timestamp: None,
+        statement: String::new(),
+        ..table.clone()
+    };
+    stream.set_lossy();
+    stream
 }

@@ -17,6 +17,7 @@ mod session;
 mod state;
 mod stateless;
 mod stream_join;
+mod sweep;
 mod table;
 mod task;
 #[cfg(test)]
@@ -27,4 +28,5 @@ mod timeline;
 pub(crate) use driver::Driver;
 pub(crate) use memory_store::MemoryStore;
 pub(crate) use pipeline::{Batch, Sink};
+pub(crate) use sweep::Sweep;
 pub(crate) use task::{Options, Task, is_stateful};

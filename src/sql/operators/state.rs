@@ -1,7 +1,7 @@
 //! The building blocks of stored state.
 //!
 //! A key starts with its operator's `StateId` and one byte that names a key space. A value starts
-//! with the encoding's version. `docs/internals/sql.md` lists the layouts.
+//! with the encoding's version. `src/sql/README.md` lists the layouts.
 
 use bytes::Bytes;
 
@@ -83,6 +83,7 @@ impl Stamped {
         })
     }
 
+    /// Ignores the mark that a [`Sweep`](super::Sweep) may have appended.
     pub(super) fn decode(value: &[u8]) -> Result<Self> {
         let mut reader = Reader::versioned(value)?;
         Ok(Self { timestamp_ms: reader.signed()?, row: reader.row()? })
@@ -150,6 +151,11 @@ pub(super) struct Pages {
 impl Pages {
     pub(super) const fn new(from: Vec<u8>, to: Vec<u8>) -> Self {
         Self { from, to, is_done: false }
+    }
+
+    /// Reads a whole key space.
+    pub(super) fn of(prefix: Prefix) -> Self {
+        Self::new(prefix.0.to_vec(), prefix.end().to_vec())
     }
 
     pub(super) fn next(&mut self, store: &mut dyn Store) -> Result<Option<Vec<Entry>>> {

@@ -86,6 +86,7 @@ pub(super) fn spawn(
         let queue = Arc::new(Mutex::new(Queue::default()));
         readers.push(Reader {
             partition: partition.clone(),
+            topic_partitions: assignment.topic.partitions,
             queue: Arc::clone(&queue),
             has_space: Arc::clone(&has_space),
             batches: VecDeque::new(),
@@ -139,6 +140,7 @@ struct Queue {
 /// Reads the committed records of one partition.
 pub(super) struct Reader {
     pub(super) partition: Partition,
+    pub(super) topic_partitions: i32,
     queue: Arc<Mutex<Queue>>,
     has_space: Arc<Notify>,
     /// The rest of the current chunk.

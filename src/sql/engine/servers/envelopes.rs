@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 
 use super::{identity::record, *};
 
-fn envelope(schema: &Json, payload: &Json) -> Vec<u8> {
+pub(super) fn envelope(schema: &Json, payload: &Json) -> Vec<u8> {
     format!(r#"{{"schema":{schema},"payload":{payload}}}"#).into_bytes()
 }
 
@@ -90,14 +90,14 @@ fn row(id: i32, amount: &str) -> Record {
     change("int32", id, Some(amount))
 }
 
-fn with_header(name: &str, value: &str, record: Record) -> Record {
+pub(super) fn with_header(name: &str, value: &str, record: Record) -> Record {
     let header = Header { name: name.into(), value: Some(value.to_owned().into()) };
     Record { headers: vec![header], ..record }
 }
 
 impl Server {
     /// The warning that a query has once it has returned its rows.
-    async fn warning(&self, text: &str) -> String {
+    pub(super) async fn warning(&self, text: &str) -> String {
         let mut session = self.session().await;
         let rows = session.query(text, true).await.map_err(|failed| failed.error);
         read(rows.unwrap()).await.unwrap();
@@ -151,42 +151,5 @@ async fn a_failed_record_hides_its_earlier_row_from_lookups_and_deletes_none() {
 
     server.send(&[row(3, "Aw==")]).await;
     server.check("SELECT after->amount FROM changes WHERE id = 3;\n~ [0.03]").await;
-    server.stop().await;
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster with a registry"]
-async fn a_repair_and_a_truncate_are_failed_records_of_a_table() {
-    let server = Server::start().await;
-    server.check(STREAM).await;
-    let marker = |phase| {
-        let text = json!({"id": 1, "phase": phase, "table": "t", "partitions": 1}).to_string();
-        with_header("__ottla.repair", &text, Record::default())
-    };
-    // No row precedes the first repair. The source has lost row 1 before the second.
-    server.send(&[marker("begin"), row(1, "AQ=="), row(2, "Ag=="), marker("end")]).await;
-    server.send(&[marker("begin"), row(2, "Aw=="), marker("end"), row(3, "BA==")]).await;
-    let script = "
-        CREATE TABLE changes WITH (KAFKA_TOPIC='$s', FORMAT='CONNECT_JSON');
-        CREATE TABLE payments AS SELECT id, after->amount FROM changes WHERE op <> 'd' AND ROWOFFSET > 4;
-        SELECT * FROM payments ORDER BY id;
-        ~ [2,0.03] [3,0.04]
-        CREATE STREAM copied AS SELECT * FROM s;
-        SELECT COUNT(*) FROM `$s`;
-        = [4]";
-    server.check(script).await;
-    assert_eq!(server.errors_of("CTAS_PAYMENTS", 4).await, 1);
-    assert_eq!(server.errors_of("CSAS_COPIED", 4).await, 0);
-    assert_eq!(server.warning("SELECT id FROM s;").await, "");
-    let stale = "table CHANGES keeps the rows that it removes";
-    for query in ["SELECT id FROM changes;", "SELECT COUNT(*) FROM changes;"] {
-        let warning = server.warning(query).await;
-        let start = "skipped 1 record: 1 at offset 4 of $s-0 (a capture's repair";
-        assert!(warning.starts_with(start) && warning.contains(stale), "{warning}");
-    }
-
-    server.send(&[Record { key: None, ..change("int32", 0, None) }]).await;
-    let warning = server.warning("SELECT COUNT(*) FROM changes WHERE ROWOFFSET > 4;").await;
-    assert!(warning.contains("TRUNCATE") && warning.contains(stale), "{warning}");
     server.stop().await;
 }

@@ -192,6 +192,7 @@ impl ActiveTasks {
             let parts = task::Parts {
                 origins,
                 gates,
+                carries_removals: shuffle::carries_removals(&query.topology, id.stage),
                 placement: Placement::new(stage, &registry)?,
                 store: keyspace.map(|keyspace| TaskStore::durable(keyspace, expected_bytes)),
                 destination: environment.output(id)?,

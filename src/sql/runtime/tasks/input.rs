@@ -8,7 +8,7 @@ use super::early_rows::EarlyRows;
 use crate::{
     encoding,
     format::Decoder,
-    model::{Event, Headers, Result, Value, event_size},
+    model::{Error, Event, Headers, Removal, Result, Value, event_size, unordered_truncate},
     runtime::{
         compute::Worker, fetcher::Reader, placement::Placement, processing_log::Logger,
         statistics::Traffic,
@@ -110,12 +110,18 @@ impl Decoded {
     fn size(&self) -> usize {
         event_size(&self.event) + self.headers.size()
     }
+
+    fn is_unordered_truncate(&self) -> bool {
+        Removal::of(&self.event) == Some(Removal::UnorderedTruncate)
+    }
 }
 
 pub(in crate::runtime) struct Input {
     origin: Origin,
     /// A table's record precedes a stream's record with the same timestamp.
     is_table: bool,
+    /// Nothing follows a [`Removal::UnorderedTruncate`]. The next repair replaces it, and supersedes the
+    /// records in between.
     decoded: VecDeque<Decoded>,
     lookahead: Option<Lookahead>,
     /// A source's records that were processed or rejected, and the bytes that were decoded.
@@ -160,7 +166,8 @@ impl Input {
 
     /// Whether more records could change its [`head`](Self::head).
     pub(in crate::runtime) fn needs_records(&self) -> bool {
-        self.lookahead.as_ref().map_or(self.decoded.is_empty(), |lookahead| {
+        let has_no_event = self.decoded.front().is_none_or(Decoded::is_unordered_truncate);
+        self.lookahead.as_ref().map_or(has_no_event, |lookahead| {
             self.decoded.len() < LOOKAHEAD_EVENTS / 2 && lookahead.bytes < WAITING_BYTES / 2
         })
     }
@@ -225,7 +232,8 @@ impl Input {
     pub(in crate::runtime) fn head(&self) -> Head {
         // A push query has no gate that would make the task wait for the rows to look at.
         let is_filled_here = self.lookahead.is_some() && matches!(self.origin, Origin::Memory(_));
-        if is_filled_here && self.needs_records() && self.is_behind() {
+        let seeks_repair = self.decoded.front().is_some_and(Decoded::is_unordered_truncate);
+        if (seeks_repair || (is_filled_here && self.needs_records())) && self.is_behind() {
             return Head::Lagging;
         }
         if let Some(Decoded { event, .. }) = self.decoded.front() {
@@ -234,6 +242,39 @@ impl Input {
             return Head::Event { timestamp_ms, is_table: self.is_table };
         }
         if self.is_behind() { Head::Lagging } else { Head::CaughtUp }
+    }
+
+    /// The next event and its timestamp, if it is a removal.
+    pub(in crate::runtime) fn removal(&self) -> Option<(Removal, i64)> {
+        let event = &self.decoded.front()?.event;
+        Removal::of(event).map(|removal| (removal, event.timestamp_ms))
+    }
+
+    /// Fails if skipping the next event, which is `removal`, could leave wrong rows.
+    pub(in crate::runtime) fn check_skipped(&self, removal: Removal) -> Result<()> {
+        let (Origin::Source(reader, decoder), Some(offset)) = (&self.origin, self.next_offset())
+        else {
+            return Err(Error::fatal(
+                "a stage does not store a repartitioned table; report this bug",
+            ));
+        };
+        let (table, from) = (decoder.source(), &reader.partition);
+        let event = match removal {
+            Removal::UnorderedTruncate => {
+                return Err(unordered_truncate(table, from.partition, offset));
+            }
+            // The query has stopped at the repair's start, unless it has no earlier row.
+            Removal::End(_) => return Ok(()),
+            _ if offset == 0 => return Ok(()),
+            Removal::Begin(_) => "starts a capture's repair",
+            Removal::Truncate => "is a TRUNCATE",
+        };
+        Err(Error::fatal(format!(
+            "the record at offset {offset} of {from} {event}, which removes rows of table {}, but the \
+             query does not store them by partition; query a copy that CREATE TABLE … AS SELECT has \
+             written, or add WHERE TRUE to a push query without a join",
+            table.name
+        )))
     }
 
     pub(in crate::runtime) fn pop(&mut self) -> Option<(Headers, Event)> {
@@ -266,15 +307,24 @@ impl Input {
             Origin::Source(reader, decoder) => {
                 let (from, deleted) = (reader.partition.clone(), reader.take_deleted());
                 deleted.into_iter().for_each(|offsets| log.deleted(&from, offsets));
+                let partitions = reader.topic_partitions;
                 let (records, renamed) = reader.read_noting_renamed(limit, decoder.kind())?;
                 let mut events = Vec::with_capacity(records.len());
                 worker.wait(decoder.decode(from.partition, records, renamed, &mut events))?;
                 for (record, event) in records.iter().zip(events) {
                     let bytes = record.key.iter().chain(&record.value).map(|it| it.len() as u64);
                     self.consumed.bytes += bytes.sum::<u64>();
-                    let Ok(event) = event.inspect_err(|rejected| log.reject(rejected)) else {
-                        self.consumed.records += 1;
-                        continue;
+                    let event = match event {
+                        Ok(event) => event,
+                        Err(rejected) => {
+                            let Some(removal) = worker.wait(decoder.removal(record, partitions))?
+                            else {
+                                log.reject(&rejected);
+                                self.consumed.records += 1;
+                                continue;
+                            };
+                            removal.to_event(record.timestamp_ms)
+                        }
                     };
                     if let (Some(placement), Some(key)) = (&mut placement, &record.key)
                         && !event.key.iter().all(Value::is_null)
@@ -283,6 +333,13 @@ impl Input {
                         log.misplaced(&from, record.offset);
                     }
                     let headers = decoder.headers(record);
+                    if self.decoded.back().is_some_and(Decoded::is_unordered_truncate) {
+                        self.consumed.records += 1;
+                        if !matches!(Removal::of(&event), Some(Removal::Begin(_))) {
+                            continue;
+                        }
+                        self.decoded.pop_back();
+                    }
                     self.decoded.push_back(Decoded { offset: record.offset, headers, event });
                 }
             }

@@ -9,6 +9,7 @@ use crate::{
         ErrorKind, Event, Rejected, RejectedAt, Result, Value,
         plan::{Input, Partitioning, Topology},
     },
+    operators::{Sweep, is_stateful},
     runtime::{compute::Worker, processing_log::Logger},
 };
 
@@ -24,6 +25,17 @@ pub(in crate::runtime) fn consumer(
             }
             _ => None,
         })
+    })
+}
+
+/// Whether `stage` passes a table's [removals](crate::model::Removal) on to the stage that stores its
+/// rows. With several tasks, that stage could not tell which task's marker precedes a row.
+pub(in crate::runtime) fn carries_removals(topology: &Topology, stage: usize) -> bool {
+    consumer(topology, stage).is_some_and(|(consumer, input, _)| {
+        let (from, to) = (&topology.stages[stage], &topology.stages[consumer]);
+        (from.partitions, to.partitions) == (1, 1)
+            && !is_stateful(from)
+            && Sweep::new(to, input).is_some()
     })
 }
 

@@ -12,10 +12,10 @@ use super::{
 };
 use crate::{
     model::{
-        Event, Headers, Rejected, Result, SourceKind, Store,
+        Event, Headers, Rejected, Removal, Result, SourceKind, Store,
         plan::{Aggregation, Node, Stage},
     },
-    operators::{self, Batch, MemoryStore, Sink},
+    operators::{self, Batch, MemoryStore, Sink, Sweep},
     runtime::{
         QuerySettings, backlog::Gate, compute::Worker, fetcher::Reader, placement::Placement,
         processing_log::Logger, statistics::Traffic,
@@ -101,6 +101,8 @@ pub(in crate::runtime) struct Parts<D> {
     pub(in crate::runtime) origins: Vec<Origin>,
     /// Each with the index of its repartitioned input.
     pub(in crate::runtime) gates: Vec<(usize, Gate)>,
+    /// See [`carries_removals`](super::shuffle::carries_removals).
+    pub(in crate::runtime) carries_removals: bool,
     pub(in crate::runtime) placement: Option<Placement>,
     pub(in crate::runtime) store: Option<TaskStore>,
     pub(in crate::runtime) destination: D,
@@ -110,6 +112,9 @@ pub(in crate::runtime) struct Parts<D> {
 pub(in crate::runtime) struct Runner<D> {
     operators: operators::Task,
     inputs: Vec<Input>,
+    /// For each input whose rows the stage stores.
+    sweeps: Vec<Option<Sweep>>,
+    carries_removals: bool,
     merge: Merge,
     gates: Vec<(usize, Gate)>,
     /// Whether a gate holds back the next event. An arrival then wakes the task.
@@ -132,7 +137,7 @@ impl<D: Destination> Runner<D> {
         settings: &QuerySettings,
         stateful_tasks: usize,
     ) -> Self {
-        let Parts { origins, gates, placement, store, destination, log } = parts;
+        let Parts { origins, gates, carries_removals, placement, store, destination, log } = parts;
         let is_awaited = awaits_shuffles(stage, settings);
         let inputs = origins
             .into_iter()
@@ -145,6 +150,8 @@ impl<D: Destination> Runner<D> {
         Self {
             operators: operators::Task::new(Arc::clone(stage), options),
             inputs: inputs.collect(),
+            sweeps: (0..stage.inputs.len()).map(|index| Sweep::new(stage, index)).collect(),
+            carries_removals,
             merge: Merge { max_idle: settings.max_task_idle, idle_since: None },
             gates,
             is_gated: false,
@@ -284,9 +291,20 @@ impl<D: Destination> Runner<D> {
         let (mut heads, mut events) = (self.heads(), Vec::with_capacity(self.chunk));
         while events.len() < self.chunk
             && let Some(index) = self.choose(&heads, now)
-            && let input = &mut self.inputs[index]
-            && let Some((headers, event)) = input.pop()
         {
+            if let Some((removal, timestamp_ms)) = self.inputs[index].removal() {
+                // A sweep reads the store, so the earlier events must be processed first.
+                if events.is_empty() {
+                    let stream_ms = heads.iter().filter_map(Head::stream_ms).min();
+                    for event in self.remove(index, removal, timestamp_ms, worker)? {
+                        self.inputs[index].note_row(&event, stream_ms, &self.log);
+                        events.push((index, Headers::default(), event));
+                    }
+                }
+                break;
+            }
+            let input = &mut self.inputs[index];
+            let Some((headers, event)) = input.pop() else { break };
             if std::mem::replace(&mut heads[index], input.head()).stream_ms().is_some() {
                 self.inputs.iter_mut().for_each(|input| input.note_record(&event, &self.log));
             } else {
@@ -295,6 +313,31 @@ impl<D: Destination> Runner<D> {
             events.push((index, headers, event));
         }
         Ok(events)
+    }
+
+    /// Returns the next tombstones of the removal at the head of an input. It stays there until it has
+    /// no more, so a restart repeats an unfinished one.
+    fn remove(
+        &mut self,
+        index: usize,
+        removal: Removal,
+        timestamp_ms: i64,
+        worker: &mut Worker,
+    ) -> Result<Vec<Event>> {
+        match (&mut self.sweeps[index], &mut self.store) {
+            (Some(sweep), Some(store)) if removal != Removal::UnorderedTruncate => {
+                if let Some(tombstones) = sweep.next(removal, timestamp_ms, store)? {
+                    return Ok(tombstones);
+                }
+            }
+            _ if self.carries_removals => {
+                let events = vec![(Default::default(), removal.to_event(timestamp_ms))];
+                self.destination.send(events, &self.log, worker)?;
+            }
+            _ => self.inputs[index].check_skipped(removal)?,
+        }
+        self.inputs[index].pop();
+        Ok(Vec::new())
     }
 
     fn call(

@@ -88,7 +88,7 @@ impl Pull {
 
     fn process(&mut self, page: Vec<Latest>, worker: &mut Worker) -> Result<()> {
         let mut events = Vec::with_capacity(page.len());
-        for Latest { partition, has_failed, event } in page {
+        for Latest { partition, has_failed, event, .. } in page {
             let decoded = match &event.row {
                 Some(row) if has_failed => self.failed_rows.decode(partition, row, worker)?,
                 _ => Ok(event),

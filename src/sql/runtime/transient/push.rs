@@ -197,8 +197,15 @@ fn build(
                 TaskStore::temporary(shared.database.temporary(), BUFFERED_STATE_BYTES / stateful)
             });
             let (placement, log) = (Placement::new(stage, &registry)?, Arc::clone(log));
-            let parts =
-                task::Parts { origins, gates: Vec::new(), placement, store, destination, log };
+            let parts = task::Parts {
+                origins,
+                gates: Vec::new(),
+                carries_removals: shuffle::carries_removals(topology, index),
+                placement,
+                store,
+                destination,
+                log,
+            };
             tasks.push(Runner::new(stage, parts, &query.settings, stateful));
         }
         stages.push(LocalStage { tasks, mailboxes });

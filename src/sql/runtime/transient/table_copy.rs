@@ -19,7 +19,9 @@ use super::failed_rows;
 use crate::{
     encoding,
     format::{Decoder, RecordedNeeds},
-    model::{Direction, Error, Event, Result, Source, Value, Window, WindowKind, Windowing},
+    model::{
+        Direction, Error, Event, RemovedRows, Result, Source, Value, Window, WindowKind, Windowing,
+    },
     runtime::{
         Owner, Shared,
         compute::{Background, Worker},
@@ -63,7 +65,8 @@ struct TableCopy {
 
 impl TableCopies {
     /// Waits until the copy has caught up. A new copy reads its topic with the rights of `owner`.
-    /// Fails unless `owner` may still read every schema that the copy has used.
+    /// Fails unless `owner` may still read every schema that the copy has used, or if a `TRUNCATE` has
+    /// left the table's rows unknown.
     pub(in crate::runtime) async fn open(
         &self,
         shared: &Arc<Shared>,
@@ -96,7 +99,11 @@ impl TableCopies {
                 "this server is still loading table {name}; try again later"
             ))),
         }?;
-        rows.needs.check(&*owner.subject_rights()).await.map(|()| rows)
+        rows.needs.check(&*owner.subject_rights()).await?;
+        for (partition, removed) in rows.removed.read().iter() {
+            removed.check(source, *partition)?;
+        }
+        Ok(rows)
     }
 
     pub(in crate::runtime) fn remove(&self, name: &str) {
@@ -115,6 +122,7 @@ impl TableCopy {
             keyspace: shared.database.temporary(),
             retention_ms: source.window.as_ref().map(retention_ms),
             stream_times: RwLock::default(),
+            removed: RwLock::default(),
             needs: Arc::new(RecordedNeeds::new(owner.subject_rights())),
             log: shared.processing_log.transient(&source.name),
         });
@@ -184,10 +192,14 @@ fn row_key(key: &[Value], window: Option<Window>) -> Vec<u8> {
 /// What the latest record of a key has left.
 pub(in crate::runtime) struct Latest {
     pub(super) partition: i32,
+    offset: i64,
     /// Whether the event's row is a [packed](failed_rows::pack) record.
     pub(super) has_failed: bool,
     pub(super) event: Event,
 }
+
+/// By partition.
+type Removed = BTreeMap<i32, RemovedRows>;
 
 /// A value has the fields of a [`Latest`]. Its format does not outlive the process.
 pub(in crate::runtime) struct Rows {
@@ -196,6 +208,9 @@ pub(in crate::runtime) struct Rows {
     retention_ms: Option<i64>,
     /// The latest timestamp of each partition.
     stream_times: RwLock<BTreeMap<i32, i64>>,
+    /// A reader holds the lock while it reads the keyspace. Otherwise it could read a row before a
+    /// repair replaces it, and then find that version removed.
+    removed: RwLock<Removed>,
     /// The rights on subjects that decoding the rows has needed.
     needs: Arc<RecordedNeeds>,
     /// Receives the failed records that replace no row.
@@ -204,7 +219,10 @@ pub(in crate::runtime) struct Rows {
 
 impl Rows {
     pub(in crate::runtime) fn get(&self, key: &[Value]) -> Result<Option<Latest>> {
-        self.keyspace.get(&row_key(key, None))?.map_or(Ok(None), |value| self.decode(&value))
+        let removed = self.removed.read();
+        self.keyspace
+            .get(&row_key(key, None))?
+            .map_or(Ok(None), |value| self.decode(&value, &removed))
     }
 
     /// Returns the next rows of `range`, and removes them from it.
@@ -214,12 +232,13 @@ impl Rows {
         Ok(page)
     }
 
-    /// Passes `None` for a window that has expired.
+    /// Passes `None` for a removed row, and for a window that has expired.
     fn visit_page(
         &self,
         range: &mut KeyRange,
         mut visit: impl FnMut(&[u8], Option<Latest>),
     ) -> Result<()> {
+        let removed = self.removed.read();
         let mut cursor =
             self.keyspace.cursor(&range.0.start[..]..&range.0.end[..], Direction::Forward);
         let (mut count, mut bytes) = (0, 0);
@@ -229,32 +248,43 @@ impl Rows {
                 return Ok(());
             }
             (count, bytes) = (count + 1, bytes + value.len());
-            visit(key, self.decode(value)?);
+            visit(key, self.decode(value, &removed)?);
             cursor.advance();
         }
         range.0.end.clear();
         Ok(())
     }
 
-    fn decode(&self, value: &[u8]) -> Result<Option<Latest>> {
-        let (&[partition @ .., has_failed], event): (&[u8; 5], _) = value
-            .split_first_chunk()
-            .ok_or_else(|| Error::fatal("a row of a table's copy is invalid"))?;
-        let (partition, event) = (i32::from_be_bytes(partition), encoding::decode_event(event)?);
+    fn decode(&self, value: &[u8], removed: &Removed) -> Result<Option<Latest>> {
+        let invalid = || Error::fatal("a row of a table's copy is invalid");
+        let (&[partition @ .., has_failed], rest): (&[u8; 5], _) =
+            value.split_first_chunk().ok_or_else(invalid)?;
+        let mut reader = encoding::Reader::new(rest);
+        let (partition, offset) = (i32::from_be_bytes(partition), reader.signed()?);
+        if removed.get(&partition).is_some_and(|removed| removed.contains(offset)) {
+            return Ok(None);
+        }
+        let event = encoding::decode_event(reader.rest())?;
         let is_expired =
             event.window.zip(self.retention_ms).is_some_and(|(window, retention_ms)| {
                 let stream_time = self.stream_times.read().get(&partition).copied();
                 stream_time
                     .is_some_and(|time_ms| window.end_ms <= time_ms.saturating_sub(retention_ms))
             });
-        Ok((!is_expired).then_some(Latest { partition, has_failed: has_failed != 0, event }))
+        Ok((!is_expired).then_some(Latest {
+            partition,
+            offset,
+            has_failed: has_failed != 0,
+            event,
+        }))
     }
 
     fn write(&self, partition: i32, latest: &[Latest]) -> Result<()> {
-        let changes = latest.iter().map(|Latest { has_failed, event, .. }| {
+        let changes = latest.iter().map(|Latest { offset, has_failed, event, .. }| {
             let value = event.row.is_some().then(|| {
                 let mut value = partition.to_be_bytes().to_vec();
                 value.push(u8::from(*has_failed));
+                encoding::write_signed(*offset, &mut value);
                 encoding::write_event(event, &mut value);
                 value
             });
@@ -273,7 +303,7 @@ impl Rows {
         Ok(())
     }
 
-    /// Deletes the expired windows, and returns the number of the others.
+    /// Deletes the removed rows and the expired windows, and returns the number of the others.
     fn sweep(&self, worker: &mut Worker) -> Result<usize> {
         let (mut range, mut kept) = (KeyRange::all(), 0);
         while !range.is_empty() {
@@ -300,27 +330,43 @@ struct FollowedPartition {
     decoder: Decoder,
     /// The last stable offset when the copy was started.
     initial_end: i64,
+    /// The rows written since the last sweep.
     written: usize,
+    /// Whether rows were removed since then.
+    has_removed: bool,
 }
 
 impl FollowedPartition {
     fn step(&mut self, rows: &Rows, worker: &mut Worker) -> Result<()> {
         let log = &rows.log;
         let (partition, mut decoded) = (self.reader.partition.partition, Vec::new());
+        let partitions = self.reader.topic_partitions;
         let (records, renamed) = self.reader.read_noting_renamed(PAGE, self.decoder.kind())?;
         worker.wait(self.decoder.decode(partition, records, renamed, &mut decoded))?;
         let mut latest = Vec::with_capacity(records.len());
         for (record, event) in records.iter().zip(decoded) {
-            match event {
-                Ok(event) => latest.push(Latest { partition, has_failed: false, event }),
-                Err(rejected) => match worker.wait(self.decoder.tombstone(partition, record))? {
-                    Some(mut event) => {
-                        let is_renamed = renamed.binary_search(&record.offset).is_ok();
-                        event.row = Some(failed_rows::pack(record, is_renamed));
-                        latest.push(Latest { partition, has_failed: true, event });
-                    }
-                    None => log.reject(&rejected),
-                },
+            let offset = record.offset;
+            let rejected = match event {
+                Ok(event) => {
+                    latest.push(Latest { partition, offset, has_failed: false, event });
+                    continue;
+                }
+                Err(rejected) => rejected,
+            };
+            if let Some(removal) = worker.wait(self.decoder.removal(record, partitions))? {
+                // A repair's rows must be visible before their earlier versions are removed.
+                self.written += latest.len();
+                rows.write(partition, &std::mem::take(&mut latest))?;
+                let mut removed = rows.removed.write();
+                self.has_removed |= removed.entry(partition).or_default().apply(removal, offset);
+            } else if let Some(mut event) =
+                worker.wait(self.decoder.tombstone(partition, record))?
+            {
+                let is_renamed = renamed.binary_search(&offset).is_ok();
+                event.row = Some(failed_rows::pack(record, is_renamed));
+                latest.push(Latest { partition, offset, has_failed: true, event });
+            } else {
+                log.reject(&rejected);
             }
         }
         let deleted = self.reader.take_deleted();
@@ -365,7 +411,13 @@ impl Follower {
         let mut partitions = Vec::new();
         for (reader, initial_end) in readers.into_iter().zip(ends) {
             let decoder = Decoder::new(Arc::clone(&self.source), &registry)?;
-            partitions.push(FollowedPartition { reader, decoder, initial_end, written: 0 });
+            partitions.push(FollowedPartition {
+                reader,
+                decoder,
+                initial_end,
+                written: 0,
+                has_removed: false,
+            });
         }
         let rows = Arc::clone(&self.rows);
         let step = move |partition: &mut FollowedPartition, worker: &mut Worker| {
@@ -384,8 +436,10 @@ impl Follower {
             }
             // A sweep reads every row, so it waits until as many were written.
             let written: usize = partitions.iter().map(|partition| partition.written).sum();
-            if self.rows.retention_ms.is_some() && written > kept + 16 * PAGE {
-                partitions.iter_mut().for_each(|partition| partition.written = 0);
+            let has_garbage =
+                self.rows.retention_ms.is_some() || partitions.iter().any(|it| it.has_removed);
+            if has_garbage && written > kept + 16 * PAGE {
+                partitions.iter_mut().for_each(|it| (it.written, it.has_removed) = (0, false));
                 let rows = Arc::clone(&self.rows);
                 kept = compute.run(move |worker| rows.sweep(worker)).await?;
             }

@@ -1,0 +1,227 @@
+//! A table on a change topic loses the rows that a `TRUNCATE` or a capture's repair removes.
+
+use ottla_client::Record;
+use serde_json::{Value as Json, json};
+
+use super::{
+    envelopes::{envelope, with_header},
+    identity::record,
+    *,
+};
+
+fn value(op: &str, n: Option<i32>) -> Vec<u8> {
+    let of = |field: &str, fields: Json| json!({"field": field, "type": "struct", "optional": true, "fields": fields});
+    let fields = json!([
+        of("after", json!([{"field": "n", "type": "int32"}])),
+        of("source", json!([{"field": "connector", "type": "string"}])),
+        {"field": "op", "type": "string"},
+    ]);
+    let after = n.map(|n| json!({"n": n}));
+    let payload = json!({"after": after, "source": {"connector": "postgresql"}, "op": op});
+    envelope(&json!({"type": "struct", "fields": fields}), &payload)
+}
+
+fn row(id: i32, n: i32) -> Record {
+    let schema = json!({"type": "struct", "fields": [{"field": "id", "type": "int32"}]});
+    record(&envelope(&schema, &json!({"id": id})), &value("c", Some(n)))
+}
+
+fn truncate() -> Record {
+    Record { key: None, ..record(b"", &value("t", None)) }
+}
+
+fn marker(phase: &str, id: i64) -> Record {
+    let text = json!({"id": id, "phase": phase, "table": "t", "partitions": 1}).to_string();
+    with_header("__ottla.repair", &text, Record { timestamp_ms: 1, ..Record::default() })
+}
+
+/// It declares neither `op` nor `source`.
+fn table(name: &str, topic: &str, partitions: i32) -> String {
+    format!(
+        "CREATE TABLE {name} (id INT PRIMARY KEY, after STRUCT<n INT>) \
+         WITH (KAFKA_TOPIC='${topic}', FORMAT='CONNECT_JSON', PARTITIONS={partitions});"
+    )
+}
+
+impl Server {
+    async fn with_changes(partitions: i32) -> Self {
+        let server = Self::start().await;
+        server.check(&table("changes", "s", partitions)).await;
+        server
+    }
+
+    /// Waits for the pull query and the ad-hoc query on `changes`, and for its `copy`.
+    async fn expect_rows(&self, rows: &str) {
+        let script = format!(
+            "SELECT id, after->n FROM changes;
+             ~ {rows}
+             SELECT id, after->n FROM changes ORDER BY id;
+             = {rows}
+             SELECT * FROM copy ORDER BY id;
+             ~ {rows}"
+        );
+        self.check(&script).await;
+    }
+
+    /// Waits until the query whose ID starts with `id` has stopped with an error that has `part`.
+    async fn expect_failure(&self, id: &str, part: &str) {
+        let find = async {
+            loop {
+                let queries = self.session().await.queries().await.unwrap();
+                let query = queries.iter().find(|it| it.id.starts_with(id)).unwrap();
+                if query.status.failures.iter().any(|it| it.error.message.contains(part)) {
+                    return;
+                }
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(DEADLINE, find).await.expect(part);
+    }
+}
+
+const COPY: &str = "CREATE TABLE copy AS SELECT id, after->n FROM changes;";
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_repair_and_a_truncate_remove_rows_from_every_kind_of_query() {
+    let server = Server::with_changes(1).await;
+    let sums =
+        "CREATE TABLE sums AS SELECT after->n AS n, COUNT(*) FROM changes GROUP BY after->n;";
+    server.check(&format!("{COPY} {sums}")).await;
+    // The table fills several pages of a sweep.
+    server.send(&Vec::from_iter((1..=300).map(|id| row(id, 7)))).await;
+    server.send(&[marker("begin", 1), row(1, 8), marker("begin", 2), row(2, 8)]).await;
+    assert_eq!(server.errors_of("CTAS_COPY", 304).await, 0);
+    let script = "
+        SELECT * FROM sums ORDER BY n;
+        ~ [7,298] [8,2]
+        SELECT COUNT(*) FROM copy;
+        = [300]
+        SELECT after->n FROM changes WHERE id = 1;
+        = [8]
+        PAUSE ALL;";
+    server.check(script).await;
+    server.send(&[row(3, 7), marker("end", 2), row(4, 9)]).await;
+    server.check("RESUME ALL;").await;
+    server.expect_rows("[2,8] [3,7] [4,9]").await;
+    server.check("SELECT * FROM sums ORDER BY n;\n~ [7,1] [8,1] [9,1]").await;
+
+    server.send(&[truncate(), row(5, 9)]).await;
+    server.expect_rows("[5,9]").await;
+    let script = "
+        SELECT * FROM sums ORDER BY n;
+        ~ [7,0] [8,0] [9,1]
+        SELECT after->n FROM changes WHERE id = 4;
+        =
+        SELECT id FROM changes WHERE id IN (1, 5) EMIT CHANGES LIMIT 6;
+        = [1] [5] [1] -[1] -[5] [5]
+        SELECT id FROM changes EMIT CHANGES;
+        ! the record at offset 300 of $s-0
+        SELECT COUNT(*) FROM `$s`;
+        = [306]";
+    server.check(script).await;
+    assert_eq!(server.errors_of("CTAS_COPY", 309).await, 0);
+    for query in ["SELECT id FROM changes;", "SELECT COUNT(*) FROM changes;"] {
+        assert_eq!(server.warning(query).await, "");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn joins_lose_the_removed_rows_of_either_side() {
+    let server = Server::with_changes(1).await;
+    let script = format!(
+        "{}
+         CREATE STREAM visits (id INT KEY, n INT) WITH (KAFKA_TOPIC='$v', FORMAT='JSON', PARTITIONS=1);
+         CREATE TABLE by_key AS SELECT c.id, o.after->n FROM changes c JOIN others o ON c.id = o.id;
+         CREATE TABLE by_value AS SELECT c.id, o.after->n FROM changes c JOIN others o ON c.after->n = o.id;",
+        table("others", "o", 1)
+    );
+    server.check(&script).await;
+    let send_others = async |records: Vec<Record>| {
+        server.produce("o", records.into_iter().map(|record| (0, record))).await;
+    };
+    let expect = async |by_key: &str, by_value: &str| {
+        server.check(&format!("SELECT * FROM by_key ORDER BY 1;\n~ {by_key}")).await;
+        server.check(&format!("SELECT * FROM by_value ORDER BY 1;\n~ {by_value}")).await;
+    };
+    server.send(&[row(1, 2), row(2, 3), row(3, 1)]).await;
+    send_others(vec![row(1, 10), row(2, 20), row(3, 30)]).await;
+    expect("[1,10] [2,20] [3,30]", "[1,20] [2,30] [3,10]").await;
+    send_others(vec![marker("begin", 1), row(1, 10), row(2, 21), marker("end", 1)]).await;
+    expect("[1,10] [2,21]", "[1,21] [3,10]").await;
+    server.send(&[truncate(), row(2, 1)]).await;
+    expect("[2,21]", "[2,10]").await;
+
+    let script = "
+        INSERT INTO visits (id, n) VALUES (1, 0), (2, 0);
+        SELECT v.id, c.after->n FROM visits v LEFT JOIN changes c ON v.id = c.id EMIT CHANGES LIMIT 2;
+        = [1,null] [2,1]";
+    server.check(script).await;
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn with_several_partitions_a_truncate_stops_queries_until_a_repair() {
+    let server = Server::with_changes(2).await;
+    server.check(COPY).await;
+    server.produce("s", [(0, row(1, 1)), (1, row(2, 2)), (1, row(3, 3))]).await;
+    server.expect_rows("[1,1] [2,2] [3,3]").await;
+    server.send(&[truncate(), row(4, 4)]).await;
+    server.expect_failure("CTAS_COPY", "the TRUNCATE at offset 1 of").await;
+    for query in ["SELECT * FROM changes WHERE id = 2;", "SELECT COUNT(*) FROM changes;"] {
+        let fail = async {
+            while !server.run(query).await.contains("the TRUNCATE at offset 1 of $s-0") {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(DEADLINE, fail).await.expect(query);
+    }
+
+    let repair =
+        |partition, row| [marker("begin", 1), row, marker("end", 1)].map(|it| (partition, it));
+    server.produce("s", repair(0, row(4, 4)).into_iter().chain(repair(1, row(3, 5)))).await;
+    server.expect_rows("[3,5] [4,4]").await;
+
+    // After a repartition, a join cannot tell which partition's marker precedes a row.
+    let join = "CREATE TABLE joined AS SELECT c.id, n FROM changes c JOIN copy ON c.id = copy.id;";
+    server.check(join).await;
+    server.expect_failure("CTAS_JOINED", "does not store them").await;
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn only_a_change_event_truncates_and_never_a_table_that_matches_ksqldb() {
+    for format in ["JSON", "AVRO", "PROTOBUF", "JSON_SR"] {
+        let server = Server::start().await;
+        let with = format!("WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='{format}', PARTITIONS=1)");
+        let script = format!(
+            "CREATE STREAM s (id INT KEY, n INT, op STRING, `source` STRUCT<db STRING>) {with};
+             CREATE TABLE t (id INT PRIMARY KEY, n INT) {with};
+             SET 'ottla.sql.match.ksqldb'='true'; CREATE TABLE lossy (id INT PRIMARY KEY, n INT) {with};
+             INSERT INTO s (id, n, op) VALUES (1, 1, 'c'), (NULL, 2, 't');
+             SELECT * FROM t ORDER BY id;
+             = [1,1]
+             INSERT INTO s VALUES (NULL, 0, 't', STRUCT(db := 'shop')), (3, 3, 'c', NULL);
+             SELECT * FROM t ORDER BY id;
+             = [3,3]
+             SELECT * FROM lossy;
+             = [1,1] [3,3]"
+        );
+        server.check(&script).await;
+        server.send(&[marker("begin", 1), marker("end", 1)]).await;
+        let script = "
+            SELECT COUNT(*) FROM t;
+            = [0]
+            SELECT COUNT(*) FROM lossy;
+            = [2]
+            SET 'ottla.sql.match.ksqldb'='true'; SELECT COUNT(*) FROM t;
+            = [2]";
+        server.check(script).await;
+        assert_eq!(server.warning("SELECT id FROM s;").await, "");
+        server.stop().await;
+    }
+}
