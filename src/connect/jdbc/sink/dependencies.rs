@@ -92,7 +92,7 @@ pub(super) struct Dependencies {
     pub(super) cascades_deletes: bool,
     /// The foreign keys with an `ON DELETE` action, from or to this table.
     pub(super) actions: Vec<String>,
-    has_rules: bool,
+    pub(super) has_rules: bool,
     pub(super) is_referenced: bool,
     /// Not if the session has disabled its triggers.
     pub(super) has_foreign_key: bool,

@@ -105,14 +105,18 @@ impl Permission {
 /// Whether the rows delete a row and insert it under a new key, so that `ON DELETE CASCADE` would
 /// remove rows that the source has kept.
 pub(super) fn has_move(rows: &[Row], records: &[SinkRecord]) -> bool {
-    rows.iter().zip(rows.iter().skip(1)).any(|(delete, insert)| {
+    let is_reinserted = |row: &Row| {
+        row.shape.operation == Operation::ChangeKey && row.has_fixed_key() && would_cascade(row)
+    };
+    let is_pair = |(delete, insert): (&Row, &Row)| {
         is_cascading_delete(delete)
             && insert.shape.operation == Operation::Upsert
             && (delete.table.id, delete.transaction) == (insert.table.id, insert.transaction)
             // The WAL has a move between partitions as a plain delete and insert.
             && (delete.table.dependencies.is_partitioned
                 || change::ends_key_change(&records[insert.record].record))
-    })
+    };
+    rows.iter().any(is_reinserted) || rows.iter().zip(rows.iter().skip(1)).any(is_pair)
 }
 
 /// Whether the next record may show that the last row has moved to another partition.
@@ -121,9 +125,12 @@ pub(super) fn may_start_move(rows: &[Row]) -> bool {
 }
 
 fn is_cascading_delete(row: &Row) -> bool {
-    row.shape.operation == Operation::Delete
-        && row.transaction.is_some()
-        && row.table.dependencies.cascades_deletes
+    row.shape.operation == Operation::Delete && would_cascade(row)
+}
+
+/// Whether the row is part of a source transaction, and deleting it deletes others.
+fn would_cascade(row: &Row) -> bool {
+    row.transaction.is_some() && row.table.dependencies.cascades_deletes
 }
 
 /// Whether a snapshot may still deliver the rows that these refer to.

@@ -168,20 +168,25 @@ impl Row {
         &self.shape.columns[..self.shape.key_len]
     }
 
-    /// Turns the second half of a key change into an update of the row that `delete` would remove.
-    /// Returns false if deleting and inserting has the same result, or is the only way.
-    pub(super) fn take_over(&mut self, delete: &Self) -> bool {
-        let is_assignable = |index: &usize| {
-            matches!(self.table.columns[*index].generation, Generation::None | Generation::Sequence)
+    /// Whether no update can set its key, so that a key change deletes and inserts the row.
+    pub(super) fn has_fixed_key(&self) -> bool {
+        self.key_columns().iter().any(|index| !self.table.columns[*index].is_assignable())
+    }
+
+    /// Turns the second half of a key change into a move of the row that `delete` would remove.
+    /// Returns false if the two records have the same result, or are the only way.
+    pub(super) fn take_over(&mut self, delete: &Self, dialect: Dialect) -> bool {
+        let lacks_values = !self.shape.unchanged.is_empty();
+        let is_useful = if self.has_fixed_key() {
+            // That statement has a DELETE in its WITH, which MySQL and rules do not allow.
+            lacks_values && dialect == Dialect::Postgres && !self.table.dependencies.has_rules
+        } else {
+            lacks_values || self.shape.order != Order::Free || self.shape.is_numbered
         };
-        let is_useful = self.shape.order != Order::Free
-            || self.shape.is_numbered
-            || !self.shape.unchanged.is_empty();
         if !is_useful
             || self.shape.operation != Operation::Upsert
             || !Arc::ptr_eq(&self.table, &delete.table)
             || self.key_columns() != delete.key_columns()
-            || !self.key_columns().iter().all(is_assignable)
         {
             return false;
         }

@@ -48,7 +48,7 @@ pub(super) fn plan<'a>(group: &'a Group<'a>, session: &Session) -> Vec<Statement
     if let Session::MySql(session) = session {
         return mysql::statement::plan(group, session);
     }
-    let Some(Row { table, shape, .. }) = group.rows.first() else { return Vec::new() };
+    let Some(first @ Row { table, shape, .. }) = group.rows.first() else { return Vec::new() };
     let sql = Sql { table, shape };
     let update = |count| sql.update(&sql.has_key()).map(|sql| (sql, count));
     let steps = match shape.operation {
@@ -70,14 +70,14 @@ pub(super) fn plan<'a>(group: &'a Group<'a>, session: &Session) -> Vec<Statement
         // Either key may have a row, or both, as after a replay.
         Operation::ChangeKey => {
             let (old, new) = (sql.has_old_key(), sql.has_key());
-            vec![
-                Some((
-                    sql.delete(&format!("{old} AND NOT ({new}) AND {}", sql.exists())),
-                    Count::Unused,
-                )),
-                sql.update(&format!("({old} OR {new})")).map(|sql| (sql, Count::Unused)),
-                Some(sql.after_update()),
-            ]
+            let only_old = format!("{old} AND NOT ({new})");
+            let delete = Some(sql.delete(&format!("{only_old} AND {}", sql.exists())));
+            let steps = match first.has_fixed_key() {
+                true => vec![delete, sql.update(&new), Some(sql.reinsert(&only_old))],
+                false => vec![delete, sql.update(&format!("({old} OR {new})"))],
+            };
+            let steps = steps.into_iter().map(|sql| Some((sql?, Count::Unused)));
+            steps.chain([Some(sql.after_update())]).collect()
         }
     };
     let steps =
@@ -144,6 +144,10 @@ impl Sql<'_> {
         &self.table.columns[self.shape.columns[position]]
     }
 
+    fn value(&self, position: usize) -> String {
+        cast(&format!("u.c{}", position + 1), self.column(position))
+    }
+
     /// Joins `part(quoted name, value)` of the columns at `positions`.
     fn join(
         &self,
@@ -151,10 +155,7 @@ impl Sql<'_> {
         separator: &str,
         part: impl Fn(&str, String) -> String,
     ) -> String {
-        let part = |position: usize| {
-            let column = self.column(position);
-            part(&column.sql, cast(&format!("u.c{}", position + 1), column))
-        };
+        let part = |position| part(&self.column(position).sql, self.value(position));
         positions.map(part).collect::<Vec<_>>().join(separator)
     }
 
@@ -183,7 +184,7 @@ impl Sql<'_> {
 
     fn assignments(&self, part: impl Fn(&str, String) -> String) -> String {
         let key = if self.shape.operation == Operation::ChangeKey { 0 } else { self.shape.key_len };
-        let is_assignable = |at: &usize| self.column(*at).generation != Generation::Identity;
+        let is_assignable = |at: &usize| self.column(*at).is_assignable();
         self.join(self.own().skip(key).filter(is_assignable), ", ", part)
     }
 
@@ -199,13 +200,28 @@ impl Sql<'_> {
     }
 
     fn insert(&self) -> String {
+        self.insert_from(&self.rows(), &[])
+    }
+
+    /// Moves the row that meets `condition` to its new key, with the values that the record lacks.
+    fn reinsert(&self, condition: &str) -> String {
+        let kept =
+            Vec::from_iter(self.shape.unchanged.iter().map(|at| &*self.table.columns[*at].sql));
+        let insert = self.insert_from(&format!("{}, moved", self.rows()), &kept);
+        format!("WITH moved AS ({} RETURNING t.*) {insert}", self.delete(condition))
+    }
+
+    /// `kept` has the columns whose values are those of the relation `moved` in `from`.
+    fn insert_from(&self, from: &str, kept: &[&str]) -> String {
         let given = self.own().filter(|at| self.column(*at).generation != Generation::Expression);
-        let names = self.join(given.clone(), ", ", |name, _| name.to_owned());
-        let values = self.join(given, ", ", |_, value| value);
-        let (table, rows) = (&self.table.name, self.rows());
+        let own = given.map(|at| (&*self.column(at).sql, self.value(at)));
+        let kept = kept.iter().map(|name| (*name, format!("moved.{name}")));
+        let (names, values): (Vec<_>, Vec<_>) = own.chain(kept).unzip();
+        let (names, values) = (names.join(", "), values.join(", "));
+        let table = &self.table.name;
         format!(
             "INSERT INTO {table} AS target ({names}) OVERRIDING SYSTEM VALUE \
-             SELECT {values} FROM {rows}"
+             SELECT {values} FROM {from}"
         )
     }
 

@@ -160,6 +160,13 @@ pub(super) struct Column {
     pub(super) has_exact_text: bool,
 }
 
+impl Column {
+    /// Whether an update can set it.
+    pub(super) const fn is_assignable(&self) -> bool {
+        matches!(self.generation, Generation::None | Generation::Sequence)
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Table {
     pub(super) name: TableName,

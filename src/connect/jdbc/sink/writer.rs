@@ -191,7 +191,7 @@ impl Writer<'_> {
                         rows.iter().rev().take(2).position(|row| row.record == delete)
                     });
                     if let Some(at) = first.map(|from_end| rows.len() - 1 - from_end)
-                        && row.take_over(&rows[at])
+                        && row.take_over(&rows[at], self.options.dialect())
                     {
                         rows.truncate(at);
                     }

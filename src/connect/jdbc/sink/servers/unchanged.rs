@@ -79,6 +79,41 @@ async fn a_moved_row_that_the_capture_no_longer_found_needs_no_delete_in_its_bat
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_row_keeps_its_value_under_a_new_key_that_no_update_can_set() {
+    for on_delete in ["CASCADE", "SET NULL", "NO ACTION"] {
+        let db = Fixture::new(&format!(
+            "CREATE TABLE t (id int PRIMARY KEY GENERATED ALWAYS AS IDENTITY, n int UNIQUE,
+                             big text NOT NULL);
+             CREATE TABLE c (id int PRIMARY KEY, note text,
+                             parent int REFERENCES t ON UPDATE CASCADE ON DELETE {on_delete});
+             INSERT INTO t (n, big) VALUES (1, 'kept'); INSERT INTO c VALUES (7, 'own', 1)"
+        ))
+        .await;
+        // The capture has found the row under neither of its new keys.
+        let moved = |old, new| {
+            let [delete, tombstone, mut create] =
+                key_change("t", old, new, &[("n", int(1)), ("big", text(UNCHANGED))]);
+            let old_key = Header { name: "__debezium.oldkey".into(), data: text("") };
+            create.headers = vec![old_key, headers::unchanged("big")];
+            [delete, tombstone, create, change(old, "c", "u", 7, &[("parent", int(new))])]
+        };
+        let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+        // The sink may hold a source transaction until the next one starts.
+        let next = change(9, "c", "d", 9, &[]);
+        for record in numbered(0, moved(1, 2).into_iter().chain(moved(2, 3)).chain([next])) {
+            assert_eq!(task.put(vec![record], false).await, Ok(Vec::new()), "{on_delete}");
+        }
+        assert_eq!(db.sql("TABLE t; TABLE c").await, ["3|1|kept", "7|own|3"], "{on_delete}");
+        assert_eq!(problems(&task), "");
+
+        // A snapshot has already delivered the row under its new key.
+        put(&mut task, moved(2, 3)).await;
+        assert_eq!(db.sql("TABLE t; TABLE c").await, ["3|1|kept", "7|own|3"], "{on_delete}");
+    }
+}
+
+#[tokio::test]
 #[ignore = "needs PostgreSQL and MySQL"]
 async fn an_update_is_not_replayed_after_the_delete_of_its_row() {
     for db in databases(TABLE).await {
