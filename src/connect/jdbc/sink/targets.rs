@@ -193,9 +193,9 @@ pub(super) async fn is_new(
 
 /// False if the user may not read it.
 async fn is_empty(client: &Session, name: &TableName) -> Result<bool> {
-    match client.number(&format!("SELECT 1 FROM {name} LIMIT 1")).await {
+    match witness::has_rows(client, &name.to_string()).await {
         Err(fault) if matches!(fault.error, Error::Retriable(_)) => Err(fault.error),
-        found => Ok(matches!(found, Ok(None))),
+        found => Ok(matches!(found, Ok(false))),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! `TRUNCATE` leaves no trace in MySQL's catalog, and `DELETE` none in any. MySQL also has no identity that
 //! tells a new table from a rebuilt one. So a note has the primary key of one row, the *witness*. That is the
-//! highest key, which an old dump most likely lacks.
+//! highest key, which an old dump most likely lacks. Without a usable key, any row is the witness.
 //!
 //! Invariant: a transaction of the sink that removes the witness notes another, or that no row is left.
 //! Each that removes rows locks the note before it looks, so the last one to commit sees all deletes.
@@ -33,8 +33,8 @@ const RENEWAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 10 });
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Witness {
-    /// The [`label`] and the text of each key column, or none if that text does not find the row.
-    /// `None` if the table is empty.
+    /// The [`label`] and the text of each key column, or none if any row serves, because the table
+    /// has no key or that text does not find the row. `None` if the table is empty.
     key: Option<Vec<(String, String)>>,
     /// Grows with each change of the note.
     version: u64,
@@ -178,9 +178,9 @@ pub(super) async fn forget(client: &Session, progress: &Progress, name: &TableNa
 fn needs_witness(table: &Table, options: &Options) -> bool {
     let is_wanted =
         options.replaces_rows() || options.creates_tables && options.dialect() == Dialect::MySql;
-    // A trigger or a cascade can remove the witness unnoticed.
+    // These lose or hide rows without a write of the sink to this table.
     let found = &table.dependencies;
-    is_wanted && !found.primary_key.is_empty() && !found.runs_code && !found.is_deleted_by_cascade
+    is_wanted && !(found.is_view || found.has_policies || found.is_deleted_by_cascade)
 }
 
 async fn verify(
@@ -252,9 +252,13 @@ impl Witness {
         Some(Self { identity, ..serde_json::from_str(text.strip_prefix(PREFIX)?).ok()? })
     }
 
-    /// `None` if it has no key of this table.
+    /// `None` if it notes an empty table, or another key than the table has.
     async fn is_in(&self, client: &Session, table: &Table) -> Result<Option<bool>, Fault> {
-        let (dialect, key) = (client.dialect(), self.key.as_deref().unwrap_or_default());
+        let Some(key) = &self.key else { return Ok(None) };
+        if key.is_empty() {
+            return has_rows(client, &table.target()).await.map(Some);
+        }
+        let dialect = client.dialect();
         let labels = key_columns(table).map(|column| label(column, dialect));
         if !labels.eq(key.iter().map(|(label, _)| label.as_str())) {
             return Ok(None);
@@ -272,10 +276,17 @@ impl Witness {
     }
 }
 
+pub(super) async fn has_rows(client: &Session, table: &str) -> Result<bool, Fault> {
+    Ok(client.number(&format!("SELECT 1 FROM {table} LIMIT 1")).await?.is_some())
+}
+
 async fn highest_key(
     client: &Session,
     table: &Table,
 ) -> Result<Option<Vec<(String, String)>>, Fault> {
+    if table.dependencies.primary_key.is_empty() {
+        return Ok(has_rows(client, &table.target()).await?.then(Vec::new));
+    }
     let dialect = client.dialect();
     let select = |column: &Column| match is_hexadecimal(column, dialect) {
         true => format!("HEX({})", column.sql),

@@ -114,6 +114,7 @@ struct Touched<'a> {
     table: &'a Arc<Table>,
     /// The first of its records.
     record: usize,
+    /// Also set if a trigger, rule or function could do that.
     removes_rows: bool,
 }
 
@@ -562,10 +563,11 @@ impl Writer<'_> {
 fn touched(rows: &[Row]) -> Vec<Touched<'_>> {
     let mut tables: Vec<Touched<'_>> = Vec::new();
     for Row { table, record, shape, .. } in rows {
-        let removes_rows = matches!(
-            shape.operation,
-            Operation::Delete | Operation::Truncate | Operation::ChangeKey
-        );
+        let removes_rows = table.dependencies.runs_code
+            || matches!(
+                shape.operation,
+                Operation::Delete | Operation::Truncate | Operation::ChangeKey
+            );
         match tables.iter_mut().rfind(|other| Arc::ptr_eq(other.table, table)) {
             Some(known) => known.removes_rows |= removes_rows,
             None => tables.push(Touched { table, record: *record, removes_rows }),

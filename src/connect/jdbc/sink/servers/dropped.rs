@@ -123,6 +123,36 @@ async fn a_copy_that_a_user_has_emptied_stops_its_topic() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn an_emptied_copy_stops_its_topic_without_a_primary_key_and_with_a_trigger() {
+    let keyless = databases("CREATE TABLE t (id int NOT NULL, UNIQUE (id))").await;
+    let table = "CREATE TABLE t (id int PRIMARY KEY)";
+    let mut triggered = databases(table).await;
+    for db in &triggered[1..] {
+        db.sql("CREATE TRIGGER own AFTER INSERT ON t FOR EACH ROW SET @id = NEW.id").await;
+    }
+    // A trigger that empties the table in the sink's own transaction causes no alarm.
+    triggered[0] = Fixture::new(&format!(
+        "{table};
+         CREATE FUNCTION clear() RETURNS trigger LANGUAGE plpgsql
+             AS 'BEGIN DELETE FROM t; RETURN NULL; END';
+         CREATE TRIGGER own AFTER INSERT ON t FOR EACH ROW WHEN (NEW.id = 9)
+             EXECUTE FUNCTION clear()"
+    ))
+    .await;
+    for db in keyless.iter().chain(&triggered) {
+        let report = Report::default();
+        let mut task = resume(db, &report, None).await;
+        for (op, ids) in [("c", 1..3), ("c", 9..10), ("d", 1..10), ("c", 1..3)] {
+            put(&mut task, changes(op, ids)).await;
+        }
+        db.sql("TRUNCATE t").await;
+        assert!(stops(&mut task, "t").await);
+        assert!(stops(&mut resume(db, &report, Some(1)).await, "t").await);
+    }
+}
+
+#[tokio::test]
 #[ignore = "needs MySQL"]
 async fn a_rebuild_is_no_loss_whatever_the_type_of_the_key() {
     for server in testing::servers() {
