@@ -158,6 +158,12 @@ def a_table_that_needs_an_operator_is_resynced(flavor):
     expect_true("add --resync" in errors, errors)
     mirror(database, "--table=other", "--resync=other", "--yes")
     expect(ids(name, "other"), [2, 3], "the rows of the table that has returned")
+
+    database.sql("DROP TABLE lost;\nCREATE TABLE lost (id int PRIMARY KEY);\nINSERT INTO lost VALUES (4)")
+    wait_for("the held table", lambda: states(database)["lost"] == "held")
+    # The table is still held when the command ends, which is no failure.
+    mirror(database, "--resync=lost", "--yes", "--no-wait")
+    await_ids(name, "lost", [4])
     remove(name)
 
 

@@ -1,6 +1,7 @@
 //! What a mirror stores in a column, and what it reports about it.
 
 use super::*;
+use crate::iceberg::sink::Converted;
 
 #[tokio::test]
 async fn debeziums_decimals_and_infinities_are_converted_only_on_request() {
@@ -216,6 +217,25 @@ async fn a_repair_after_a_drop_restores_a_column_that_has_returned_immediately()
     let row = Record { timestamp_ms: Some(later_ms), ..event("r", 1, "'n': 1, 'old': 'y'") };
     it.run(&keys).await.commit([begin(later_ms, 1), row, end(later_ms, 1)]).await;
     assert_eq!(columns().await, "id:!long n:long old:string");
+}
+
+#[tokio::test]
+async fn a_comparison_ignores_a_dropped_column_in_the_topic_but_not_in_the_source() {
+    let it = Fixture::new();
+    it.run(OWN).await.commit([event("c", 1, "'old': 'x', 'n': 1")]).await;
+    let token = format!("{}/2", it.table("db.t").await.metadata.table_uuid);
+    let keys = format!("{OWN}|iceberg.table.db.t.ottla.drop.columns={token}");
+    it.run(&keys).await.commit([event("c", 2, "'n': 2")]).await;
+
+    let kind = ConnectorKind::Sink(Arc::new(IcebergSink));
+    let tables = SinkTables::open(&kind, &it.config(&keys), &it.environment).unwrap();
+    for is_from_topic in [true, false] {
+        let mut table = tables.load("db.t").await.unwrap().unwrap();
+        let record = event("r", 1, "'n': 1, 'old': 'y'");
+        let record = SinkRecord { origin: Origin { partition: partition(), offset: 0 }, record };
+        let converted = table.convert(&tables, record, is_from_topic).unwrap();
+        assert_eq!(matches!(converted, Converted::Unfit(_)), !is_from_topic);
+    }
 }
 
 #[tokio::test]
