@@ -2,7 +2,7 @@
 //!
 //! `assignor`, `configs`, `statuses` and `state` decide, and have no I/O. The other modules are
 //! loops that watch one `state::State` and act when it differs from what should be.
-//! `docs/internals/connect.md` describes the protocol.
+//! `src/connect/README.md` describes the protocol.
 //!
 //! Invariants: no two members of a generation hold the same task; only the holder of the leader's
 //! transactional ID writes the config topic; a set of tasks starts only after the producers of the

@@ -1,7 +1,7 @@
 //! The stable binary form of rows, keys and shuffled events.
 //!
 //! Changelogs and repartition topics contain these bytes, and keys are partitioned by them, so they
-//! must never change. `docs/internals/sql.md` describes them. Values carry their own tags, so
+//! must never change. `src/sql/README.md` describes them. Values carry their own tags, so
 //! decoding needs no schema.
 
 mod reader;

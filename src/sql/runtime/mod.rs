@@ -2,7 +2,7 @@
 //!
 //! `protocol` decides when a persistent query restores, commits and rejoins, and `run` performs its
 //! steps. Every kind of query reads through `fetcher`, and processes records in `task` on the
-//! threads of `compute`. `docs/internals/sql.md` describes the design.
+//! threads of `compute`. `src/sql/README.md` describes the design.
 
 mod assignor;
 mod backlog;
