@@ -1,7 +1,8 @@
 //! Ottla's connector worker: Kafka Connect's REST API and model, with native connectors.
 //!
 //! A worker is a process of its own, and reaches the cluster as any client does. This crate is
-//! internal. `docs/internals/connect.md` describes the design.
+//! internal.
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod api;
 mod avro_file;

@@ -1,7 +1,8 @@
 //! Ottla's SQL server: ksqlDB's dialect and REST API, and ad-hoc queries over topics.
 //!
 //! A server is a process of its own, and reaches the cluster as any client does. This crate is
-//! internal. `docs/internals/sql.md` describes the design.
+//! internal.
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod adhoc;
 mod aggregates;
