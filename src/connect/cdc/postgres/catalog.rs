@@ -11,7 +11,7 @@ use super::{
     pins::{Family, family_sql},
     settings::Settings,
     table::{Column, Description},
-    types::{PgType, PgTypes},
+    types::{FIRST_USER_OID, PgType, PgTypes},
 };
 use crate::{
     api::{Error, Result},
@@ -315,15 +315,22 @@ async fn columns(
     connection.query(&sql).await?.into_iter().map(column).collect()
 }
 
-/// Defines `used`: the type of the `pg_attribute` row `own`, and every type that it is made of.
-pub(super) const WITH_USED_TYPES: &str = "
-    WITH RECURSIVE used (id) AS (
-        SELECT own.atttypid
-        UNION SELECT unnest(ARRAY[typbasetype, typelem] || ARRAY(
-            SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
-            UNION ALL SELECT rngsubtype FROM pg_range r
-            WHERE id::text IN (rngtypid::text, to_jsonb(r) ->> 'rngmultitypid')))
-        FROM used JOIN pg_type t ON t.oid = id)";
+/// An array of the types that the `pg_type` row `t` consists of, in order.
+const TYPE_PARTS: &str = "
+    array_remove(ARRAY[t.typbasetype, t.typelem], 0::oid)
+    || ARRAY(SELECT atttypid FROM pg_attribute
+             WHERE attrelid = t.typrelid AND attnum > 0 AND NOT attisdropped ORDER BY attnum)
+    || ARRAY(SELECT rngsubtype FROM pg_range r
+             WHERE t.oid::text IN (rngtypid::text, to_jsonb(r) ->> 'rngmultitypid'))";
+
+/// Defines `used`: the type `own.atttypid`, and every type that it is made of.
+pub(super) fn with_used_types() -> String {
+    format!(
+        "WITH RECURSIVE used (id) AS (
+             SELECT own.atttypid
+             UNION SELECT unnest({TYPE_PARTS}) FROM used JOIN pg_type t ON t.oid = id)"
+    )
+}
 
 /// A query for the columns of a table's primary key, or else of a unique index that covers all rows.
 /// Its JSON has each name, and whether several rows can have a null in that column.
@@ -389,25 +396,29 @@ pub(super) async fn publications(
 async fn types(connection: &mut Connection, columns: &[Column]) -> Result<PgTypes> {
     let oids: Vec<_> = columns.iter().map(|column| column.attribute.type_oid.to_string()).collect();
     let sql = format!(
-        "WITH RECURSIVE used (oid) AS (
-             SELECT unnest('{{{}}}'::oid[])
-             UNION SELECT unnest(ARRAY[typbasetype, typelem]) FROM used JOIN pg_type USING (oid))
-         SELECT oid, typname, typtype, typinput = 'array_in'::regproc AND typdelim = ','
+        "SELECT t.oid, typname, typtype, typinput = 'array_in'::regproc AND typdelim = ','
                     AND typname NOT IN ('int2vector', 'oidvector'),
-                typbasetype, typtypmod, typelem, scale(0::money::numeric),
+                typtypmod, scale(0::money::numeric),
                 (SELECT json_agg(enumlabel ORDER BY enumsortorder) FROM pg_enum
-                 WHERE enumtypid = used.oid)
-         FROM used JOIN pg_type USING (oid)",
-        oids.join(",")
+                 WHERE enumtypid = t.oid),
+                to_json(({TYPE_PARTS})::int8[])
+         FROM pg_type t WHERE t.oid = ANY (ARRAY(
+             SELECT id FROM unnest('{{{}}}'::oid[]) own (atttypid),
+                            LATERAL ({} TABLE used) found))",
+        oids.join(","),
+        with_used_types()
     );
     let mut types = PgTypes::default();
     for row in connection.query(&sql).await? {
-        let [oid, name, kind, is_array, base, modifier, element, money_scale, labels] = row;
-        let found = match &*kind {
-            "d" => PgType::Domain { base: parse(&base)?, modifier: parse(&modifier)? },
-            "e" => PgType::Enum(json_list(&labels)?),
-            "b" if is_array == "t" => PgType::Array(parse(&element)?),
-            "b" | "r" => PgType::Named(name),
+        let [oid, name, kind, is_array, modifier, money_scale, labels, parts] = row;
+        let parts: Vec<u32> = json_list(&parts)?;
+        let found = match (&*kind, &parts[..]) {
+            ("d", &[base]) => PgType::Domain { base, modifier: parse(&modifier)? },
+            ("e", _) => PgType::Enum(json_list::<String>(&labels)?.into_iter().collect()),
+            ("b", &[element]) if is_array == "t" => PgType::Array(element),
+            ("r" | "m", &[subtype]) if subtype >= FIRST_USER_OID => PgType::Range(subtype),
+            ("b" | "r", _) => PgType::Named(name),
+            ("c", _) => PgType::Composite(parts),
             _ => PgType::Other,
         };
         types.by_oid.insert(parse(&oid)?, found);

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{
-    catalog::{self, Captured, WITH_USED_TYPES, json_list, parse},
+    catalog::{self, Captured, json_list, parse, with_used_types},
     connection::{Connection, Mode},
     envelope::Emitter,
     names,
@@ -35,9 +35,10 @@ async fn reference_columns(connection: &mut Connection, oid: u32) -> Result<Vec<
     let sql = format!(
         "SELECT json_agg(attname ORDER BY attnum) FROM pg_attribute own
          WHERE attrelid = {oid} AND attnum > 0 AND NOT attisdropped AND EXISTS (
-             {WITH_USED_TYPES} SELECT FROM used JOIN pg_type t ON t.oid = id
+             {} SELECT FROM used JOIN pg_type t ON t.oid = id
              WHERE typnamespace = 'pg_catalog'::regnamespace
-               AND (typname LIKE 'reg%' OR typname = 'aclitem'))"
+               AND (typname LIKE 'reg%' OR typname = 'aclitem'))",
+        with_used_types()
     );
     let [names] = connection.query_one(&sql).await?;
     json_list(&names)

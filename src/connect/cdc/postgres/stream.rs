@@ -379,18 +379,18 @@ impl Stream {
         emitter: &mut Emitter,
     ) -> Result<()> {
         let mut has_reloaded = false;
-        // Each round reloads once, or makes the schema accept one more kind of value.
+        // Each round reloads once, or makes the schema accept one more label or kind of value.
         while let Some((relation, table)) = self.tables.get_mut(&oid).ok_or_else(malformed)? {
             match emitter.change(table, lsn, change) {
                 Ok(()) => break,
-                Err(Mismatch::Label) if !has_reloaded => {
+                Err(Mismatch::Label(..)) if !has_reloaded => {
                     has_reloaded = true;
                     let relation = relation.clone();
                     self.load(relation, emitter).await?;
                     self.check_columns(oid, emitter).await?;
                 }
                 Err(mismatch) => {
-                    if matches!(mismatch, Mismatch::Label) && self.settings.is_exact_copy {
+                    if matches!(mismatch, Mismatch::Label(..)) && table.is_emitted {
                         // A check misses a label that was added and renamed since the last one.
                         emitter.arrivals.add_gap(table, "an enum has renamed a label");
                     }

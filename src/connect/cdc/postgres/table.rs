@@ -72,8 +72,8 @@ impl Description {
 pub(super) enum Mismatch {
     /// The column at this index is `NOT NULL` in the catalog, but the row has no value for it.
     Null(usize),
-    /// An enum has gained a label, which PostgreSQL does not announce in the stream.
-    Label,
+    /// The enum with this OID lacks a label. The stream announces neither a new nor a renamed one.
+    Label(u32, String),
     /// An array has a null element, which its schema does not allow.
     NullElement,
     /// A field cannot hold its value, so the row is a bad record.
@@ -109,6 +109,8 @@ struct Conversion {
     index: usize,
     codec: Codec,
     is_optional: bool,
+    /// The column's type, if its values may contain an enum's labels.
+    labelled_type: Option<u32>,
     /// The value in a key-only row that does not contain the column.
     absent: Value,
     /// The value for an unchanged TOAST value: the placeholder, or else the same as `absent`.
@@ -132,8 +134,8 @@ pub(super) struct Table {
     pub is_emitted: bool,
     /// Whether a key-only row contains the record's key.
     pub is_key_in_identity: bool,
-    /// Whether a label that the enum's schema lacks is a [`Mismatch`].
-    checks_labels: bool,
+    /// The description's types, whose enums also have the other labels that rows have had.
+    seen_types: PgTypes,
     key_schema: Option<SchemaRef>,
     key: Vec<Conversion>,
     value: Vec<Conversion>,
@@ -185,7 +187,7 @@ impl Table {
             envelope: envelope::schema(envelope_name, row.into()).into(),
             is_key_in_identity: key.iter().all(|key| columns[key.index].attribute.is_identity),
             is_emitted: settings.emits(schema, name),
-            checks_labels: true,
+            seen_types: description.types.clone(),
             key_schema: (!key.is_empty()).then_some(record(key_fields, "Key")?.into()),
             key,
             value,
@@ -199,14 +201,15 @@ impl Table {
 
     /// Changes the schema so that the row converts at the next attempt.
     pub(super) fn relax(&mut self, mismatch: Mismatch, settings: &Settings) -> Result<()> {
-        let (mut description, mut checks_labels) = (self.description.clone(), self.checks_labels);
+        let mut description = self.description.clone();
         match mismatch {
             Mismatch::Null(index) => description.columns[index].is_optional = true,
             Mismatch::NullElement => description.types.has_null_labels = true,
-            Mismatch::Label => checks_labels = false,
+            Mismatch::Label(oid, label) => self.seen_types.add_label(oid, label),
             Mismatch::Inexact(error) | Mismatch::Failed(error) => return Err(error),
         }
-        *self = Self { checks_labels, ..Self::new(description, settings)? };
+        let relaxed = Self::new(description, settings)?;
+        *self = Self { seen_types: std::mem::take(&mut self.seen_types), ..relaxed };
         Ok(())
     }
 
@@ -333,24 +336,18 @@ impl Table {
     }
 
     fn decode(&self, conversion: &Conversion, text: &str) -> Result<Value, Mismatch> {
-        let is_unknown = |labels: &[String], label: &str| {
-            self.checks_labels && labels.binary_search_by(|it| it.as_str().cmp(label)).is_err()
-        };
-        if let Codec::Enum(labels) = &conversion.codec
-            && is_unknown(labels, text)
+        if let Some(oid) = conversion.labelled_type
+            && let Some((oid, label)) = self.seen_types.unknown_label(oid, text)
         {
-            return Err(Mismatch::Label);
+            return Err(Mismatch::Label(oid, label));
         }
         let value = conversion.codec.decode(text);
         if let (Some(Value::Array(elements)), Codec::Array(element)) = (&value, &conversion.codec)
-            && let Codec::Enum(labels) = &**element
+            && **element == Codec::Enum
+            && !self.description.types.has_null_labels
+            && elements.contains(&Value::Null)
         {
-            if elements.iter().filter_map(Value::as_str).any(|label| is_unknown(labels, label)) {
-                return Err(Mismatch::Label);
-            }
-            if !self.description.types.has_null_labels && elements.contains(&Value::Null) {
-                return Err(Mismatch::NullElement);
-            }
+            return Err(Mismatch::NullElement);
         }
         if conversion.exact.is_none() {
             self.check_loss(conversion, text, value.is_some()).map_err(Mismatch::Inexact)?;
@@ -407,6 +404,7 @@ fn field(
         unavailable_header: header(&name),
         index,
         is_optional: *is_optional,
+        labelled_type: Some(attribute.type_oid).filter(|it| description.types.may_have_labels(*it)),
         has_placeholder: !placeholder.is_null(),
         unavailable: if placeholder.is_null() { absent.clone() } else { placeholder },
         absent,

@@ -64,31 +64,83 @@ async fn a_gap_in_the_same_table_is_repaired_and_leaves_no_problem() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn values_that_no_record_has_are_repaired_although_no_check_saw_their_cause() {
-    let table = "CREATE TYPE e AS ENUM ('a');
-        CREATE TABLE t (id int PRIMARY KEY, one e, many e[], g int GENERATED ALWAYS AS (id) STORED);
-        INSERT INTO t VALUES (1, 'a')";
-    let (add, rename) = ("ALTER TYPE e ADD VALUE 'n'", "ALTER TYPE e RENAME VALUE 'n' TO 'm'");
-    for (script, repairs) in [
-        (&["ALTER TABLE t ALTER g DROP EXPRESSION"][..], 1),
-        (&[add, "UPDATE t SET one = 'n'", rename], 1),
-        (&[add, "UPDATE t SET many = '{a,n}'", rename], 1),
-        (&[add, "UPDATE t SET one = 'n', many = '{n}'"], 0),
+async fn a_column_that_is_no_longer_generated_is_repaired() {
+    let table = "CREATE TABLE t (id int PRIMARY KEY, g int GENERATED ALWAYS AS (id) STORED);
+        INSERT INTO t VALUES (1)";
+    let mut db = Fixture::new(table, &EXACT).await;
+    let mut records = db.run().await;
+    // PostgreSQL 18 publishes stored columns, so their values are not missing.
+    let repairs = usize::from(!summary(&records)[0].contains("g:"));
+    db.sql("ALTER TABLE t ALTER g DROP EXPRESSION").await;
+    let mut task = db.start().await;
+    records.extend(db.settle(&mut task, &[]).await);
+    assert_eq!(markers(&records), ["t begin", "t end"].repeat(repairs));
+    db.stop(task).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_label_that_is_added_and_renamed_between_two_checks_is_a_gap_inside_any_type() {
+    const TYPES: &str = "CREATE TYPE e AS ENUM ('a'); CREATE DOMAIN list AS e[];
+        CREATE TYPE span AS RANGE (subtype = e);
+        CREATE TYPE pair AS (gone int, note text, label e, other e);
+        ALTER TYPE pair DROP ATTRIBUTE gone; CREATE TYPE deep AS (pairs pair[], s span)";
+    // Each of these types quotes it in its own way.
+    const LABEL: &str = r#"'n "(,]} \'"#;
+    let values = [
+        ("e", "$"),
+        ("list", "ARRAY[NULL, 'a', $]"),
+        ("e[]", "array_fill($, '{1,2}', '{0,0}')"),
+        ("pair", "ROW('{b,c', $, NULL)"),
+        ("span", "span(NULL, $)"),
+        ("span_multirange", "span_multirange(span(NULL, 'a'), span($, NULL))"),
+        ("deep", "ROW(ARRAY[NULL, ROW('', 'a', $)::pair], 'empty')"),
+    ];
+    let names = Vec::from_iter((0..values.len()).map(|number| format!("t{number}")));
+    let (mut tables, mut updates) = (TYPES.to_owned(), String::new());
+    for (name, (kind, value)) in names.iter().zip(values) {
+        tables += &format!("; CREATE TABLE {name} (id int PRIMARY KEY, v {kind})");
+        tables += &format!("; INSERT INTO {name} VALUES (1)");
+        updates +=
+            &format!("UPDATE {name} SET v = {};", value.replace('$', &format!("{LABEL}::e")));
+    }
+    let gaps = Vec::from_iter(names.iter().map(|name| format!("gap.public.{name}")));
+    let gaps = Vec::from_iter(gaps.iter().map(String::as_str));
+    let plain = [("ottla.lossy.modes", "replace_with_null")];
+    for (keys, is_renamed, repairs, problems) in [
+        (&EXACT[..], false, 0, &[][..]),
+        (&EXACT, true, names.len(), &[]),
+        (&plain, true, 0, &gaps),
     ] {
-        let mut db = Fixture::new(table, &EXACT).await;
+        let mut db = Fixture::new(&tables, keys).await;
         let mut records = db.run().await;
-        // PostgreSQL 18 publishes stored columns, so their values are not missing.
-        if script.len() == 1 && summary(&records)[0].contains("g:") {
-            continue;
-        }
-        for sql in script {
-            db.sql(sql).await;
+        db.sql(&format!("ALTER TYPE e ADD VALUE {LABEL}")).await;
+        db.sql(&updates).await;
+        if is_renamed {
+            db.sql(&format!("ALTER TYPE e RENAME VALUE {LABEL} TO 'm'")).await;
         }
         let mut task = db.start().await;
-        records.extend(db.settle(&mut task, &[]).await);
-        assert_eq!(markers(&records), ["t begin", "t end"].repeat(repairs), "{script:?}");
+        records.extend(db.settle(&mut task, problems).await);
+        assert_eq!(markers(&records).len(), 2 * repairs, "{keys:?}: {:?}", markers(&records));
         db.stop(task).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn freezing_or_rewriting_the_catalog_is_no_gap() {
+    let mut db = Fixture::new(TABLES, &EXACT).await;
+    db.run().await;
+    for sql in [
+        "VACUUM FREEZE pg_inherits",
+        "VACUUM (FULL, FREEZE) pg_inherits, pg_attribute",
+        "CLUSTER pg_inherits USING pg_inherits_relid_seqno_index",
+    ] {
+        db.sql(sql).await;
+    }
+    let mut task = db.start().await;
+    assert_eq!(db.settle(&mut task, &[]).await, []);
+    db.stop(task).await;
 }
 
 #[tokio::test]

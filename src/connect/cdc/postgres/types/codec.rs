@@ -21,8 +21,7 @@ pub(in crate::cdc) enum Codec {
     String,
     Json,
     Uuid,
-    /// The labels, sorted for look-up.
-    Enum(Vec<String>),
+    Enum,
     Decimal(i32),
     VariableDecimal,
     /// A numeric value as text.
@@ -70,7 +69,7 @@ impl Codec {
                 let fits = |number: &f64| !number.is_infinite() || text.ends_with("Infinity");
                 Value::Float64(text.parse().ok().filter(fits)?)
             }
-            Self::String | Self::Json | Self::Uuid | Self::Enum(_) => text.into(),
+            Self::String | Self::Json | Self::Uuid | Self::Enum => text.into(),
             Self::Decimal(scale) => Value::Bytes(unscaled(text, *scale)?),
             Self::VariableDecimal => {
                 let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
@@ -223,7 +222,7 @@ impl Codec {
     /// The type's zero, which stands for a column that a key-only row does not contain.
     pub(in crate::cdc) fn zero(&self) -> Value {
         let text = match self {
-            Self::String | Self::Uuid | Self::Json | Self::Enum(_) => "",
+            Self::String | Self::Uuid | Self::Json | Self::Enum => "",
             Self::Unknown(_) | Self::HstoreJson | Self::HstoreMap => "",
             Self::Bytea(_) => "\\x",
             Self::Date | Self::IsoDate => "1970-01-01",
@@ -256,7 +255,7 @@ impl Codec {
             Self::Vector(element) | Self::Array(element) if **element == Self::Float32 => {
                 numbers(|byte| Value::Float32(byte.into()))
             }
-            Self::String | Self::Json | Self::Enum(_) | Self::DecimalString => Value::from(&*text),
+            Self::String | Self::Json | Self::Enum | Self::DecimalString => Value::from(&*text),
             Self::Bytea(_) | Self::Unknown(_) => Value::from(&*text),
             Self::HstoreJson => Value::from(&*serde_json::json!({ &*text: text }).to_string()),
             Self::HstoreMap => Value::Map(vec![(Value::from(&*text), Value::from(&*text))]),
@@ -288,7 +287,7 @@ impl Codec {
             Self::ZonedTime { .. } | Self::HstoreJson | Self::HstoreMap | Self::Point => None,
             Self::Vector(_) | Self::Array(_) => None,
             _ if expression.starts_with("NULL::") => None,
-            Self::Enum(_) if is_call => None,
+            Self::Enum if is_call => None,
             Self::Json if is_call => Some("{}".into()),
             Self::Uuid if is_call => Some("00000000-0000-0000-0000-000000000000".into()),
             Self::DecimalString if is_call => Some("0.0".into()),

@@ -6,7 +6,9 @@ mod codec;
 mod temporal;
 mod text;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, slice};
+
+use indexmap::IndexSet;
 
 pub(super) use crate::cdc::values::from_hex;
 pub(super) use codec::Codec;
@@ -18,8 +20,10 @@ use crate::{
     },
 };
 
-/// The deepest nesting of domains and arrays that is resolved.
+/// The deepest nesting of types that is resolved.
 const MAX_NESTING: usize = 16;
+/// Built-in types have lower OIDs.
+pub(super) const FIRST_USER_OID: u32 = 16384;
 
 /// The config keys that select a type's representation.
 #[derive(Debug, Clone)]
@@ -41,14 +45,18 @@ pub(super) struct Modes {
 /// A row of `pg_type`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PgType {
-    /// A base or range type, by name.
+    /// A base type, or a range of a built-in one, by name.
     Named(String),
-    Enum(Vec<String>),
+    Enum(IndexSet<String>),
     Domain {
         base: u32,
         modifier: i32,
     },
     Array(u32),
+    /// A range or a multirange of this subtype.
+    Range(u32),
+    /// With the type of each attribute.
+    Composite(Vec<u32>),
     Other,
 }
 
@@ -60,6 +68,47 @@ pub(super) struct PgTypes {
     pub money_scale: u8,
     /// Whether an array of an enum has had a null element.
     pub has_null_labels: bool,
+}
+
+impl PgTypes {
+    /// Whether a value of this type may contain an enum's label.
+    pub(super) fn may_have_labels(&self, oid: u32) -> bool {
+        oid >= FIRST_USER_OID && self.by_oid.values().any(|it| matches!(it, PgType::Enum(_)))
+    }
+
+    /// The OID of an enum that lacks a label in a value of the type `oid`, and that label.
+    pub(super) fn unknown_label(&self, oid: u32, text: &str) -> Option<(u32, String)> {
+        self.unknown_label_nested(oid, text, MAX_NESTING)
+    }
+
+    fn unknown_label_nested(&self, oid: u32, text: &str, depth: usize) -> Option<(u32, String)> {
+        let depth = depth.checked_sub(1)?;
+        let (parts, types) = match self.by_oid.get(&oid)? {
+            PgType::Enum(labels) => {
+                return (!labels.contains(text)).then(|| (oid, text.to_owned()));
+            }
+            PgType::Domain { base, .. } => return self.unknown_label_nested(*base, text, depth),
+            PgType::Array(element) => (text::parts(text, "{", "}")?, slice::from_ref(element)),
+            PgType::Range(subtype) => {
+                let ranges = text.strip_suffix('}').unwrap_or(text);
+                (text::parts(ranges, "([", "])")?, slice::from_ref(subtype))
+            }
+            PgType::Composite(types) => {
+                // A check of the catalog finds a type that has other attributes by now.
+                (text::parts(text, "(", ")").filter(|it| it.len() == types.len())?, &types[..])
+            }
+            PgType::Named(_) | PgType::Other => return None,
+        };
+        let mut typed = parts.iter().zip(types.iter().cycle());
+        typed.find_map(|(part, oid)| self.unknown_label_nested(*oid, part.as_deref()?, depth))
+    }
+
+    /// Adds a result of [`Self::unknown_label`] to its enum.
+    pub(super) fn add_label(&mut self, oid: u32, label: String) {
+        if let Some(PgType::Enum(labels)) = self.by_oid.get_mut(&oid) {
+            labels.insert(label);
+        }
+    }
 }
 
 /// A column's type, as far as it determines the type of the column's field in a copy.
@@ -117,10 +166,8 @@ fn resolve_nested(
     let known = match types.by_oid.get(&oid) {
         Some(PgType::Named(name)) => scalar(name, modifier, types, modes),
         Some(PgType::Enum(labels)) => {
-            let schema = named(Type::String, "data.Enum");
-            let mut sorted = labels.clone();
-            sorted.sort();
-            Some((Codec::Enum(sorted), schema.with_parameter("allowed", labels.join(","))))
+            let allowed = Vec::from_iter(labels.iter().map(String::as_str)).join(",");
+            Some((Codec::Enum, named(Type::String, "data.Enum").with_parameter("allowed", allowed)))
         }
         Some(PgType::Domain { base, modifier }) => {
             resolve_nested(*base, *modifier, types, modes, depth)
@@ -128,11 +175,11 @@ fn resolve_nested(
         Some(PgType::Array(element)) => {
             let (codec, schema) = resolve_nested(*element, modifier, types, modes, depth)?;
             // In Debezium, only an enum's elements are required.
-            let is_optional = types.has_null_labels || !matches!(codec, Codec::Enum(_));
+            let is_optional = types.has_null_labels || codec != Codec::Enum;
             let kind = Type::Array(schema.with_optional(is_optional).into());
             Some((Codec::Array(codec.into()), Schema::new(kind)))
         }
-        Some(PgType::Other) => None,
+        Some(PgType::Range(_) | PgType::Composite(_) | PgType::Other) => None,
         // The type was dropped after the change was made.
         None => Some((Codec::String, Schema::new(Type::String))),
     };

@@ -1,4 +1,4 @@
-//! Parsers for PostgreSQL's text output of arrays, hstore, bit strings and money.
+//! Parsers for PostgreSQL's text of arrays, ranges, composites, hstore, bit strings and money.
 
 use std::borrow::Cow;
 
@@ -19,6 +19,33 @@ pub(super) fn array(text: &str) -> Option<Vec<Element<'_>>> {
         rest = rest.strip_prefix(',').unwrap_or(rest);
     }
     Some(elements)
+}
+
+/// The elements of an array of any dimensions, the bounds of ranges, or a composite's attributes.
+/// `opening` and `closing` have the brackets that its type quotes inside a part.
+pub(super) fn parts(text: &str, opening: &str, closing: &str) -> Option<Vec<Option<String>>> {
+    let mut chars = text.split_once(|it| opening.contains(it))?.1.chars().peekable();
+    let (mut parts, mut is_quoted) = (vec![None], false);
+    while let Some(next) = chars.next() {
+        let literal = match next {
+            '\\' => chars.next(),
+            '"' if is_quoted && chars.next_if_eq(&'"').is_some() => Some('"'),
+            '"' => {
+                is_quoted = !is_quoted;
+                None
+            }
+            _ if is_quoted => Some(next),
+            ',' => {
+                parts.push(None);
+                continue;
+            }
+            _ if opening.contains(next) || closing.contains(next) => continue,
+            _ => Some(next),
+        };
+        parts.last_mut()?.get_or_insert_with(String::new).extend(literal);
+    }
+    // An array spells a null this way.
+    Some(parts.into_iter().map(|part| part.filter(|text| text != "NULL")).collect())
 }
 
 pub(super) fn hstore(mut rest: &str) -> Option<Vec<(Cow<'_, str>, Element<'_>)>> {

@@ -10,7 +10,7 @@ use super::storage::{self, Storage};
 use crate::{
     api::Result,
     cdc::postgres::{
-        catalog::{WITH_USED_TYPES, json_list, key_query, parse},
+        catalog::{json_list, key_query, parse, with_used_types},
         connection::Connection,
         pgoutput::malformed,
         settings::Settings,
@@ -328,7 +328,7 @@ async fn add_columns(
                              ORDER BY attnum)
              FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
             (SELECT json_agg(json_build_array(attnum, (
-                 {WITH_USED_TYPES}
+                 {}
                  SELECT coalesce(json_agg(part ORDER BY place, part), '[]') FROM (
                      SELECT 0::oid, id || ':' || string_agg(a.attnum::text, ',' ORDER BY a.attnum)
                      FROM used JOIN pg_type t ON t.oid = id JOIN pg_attribute a ON a.attrelid = typrelid
@@ -339,6 +339,7 @@ async fn add_columns(
              WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND atttypid >= 16384)
          FROM pg_class c WHERE {}",
         key_query("c.oid"),
+        with_used_types(),
         is_one_of(relations, |relation| relation.is_captured)
     );
     for [oid, unique, columns, definitions] in connection.query(&sql).await? {
