@@ -6,6 +6,8 @@ use crate::api::{Data, Header, Schema, Type};
 pub(crate) const SNAPSHOT_PENDING: &str = "__ottla.snapshot.pending";
 /// On a truncate that `DebeziumTransform` has made a row, to which other transforms may add fields.
 pub(crate) const TRUNCATE: &str = "__ottla.truncate";
+/// On a truncate whose topic does not have exactly the rows of its table.
+const MERGED: &str = "__ottla.merged";
 /// Followed by a field's name.
 const EXACT_PREFIX: &str = "__ottla.exact.";
 /// Followed by the name of a field that has the placeholder, inside a whole change event.
@@ -28,6 +30,14 @@ pub(crate) fn snapshot_pending() -> Header {
 
 pub(crate) fn truncate() -> Header {
     header(TRUNCATE, "true")
+}
+
+pub(crate) fn merged() -> Header {
+    header(MERGED, "true")
+}
+
+pub(crate) fn is_merged(header: &Header) -> bool {
+    &*header.name == MERGED
 }
 
 pub(crate) fn unchanged(field: &str) -> Header {

@@ -13,6 +13,8 @@ use crate::model::{
 const REPAIR_HEADER: &str = "__ottla.repair";
 /// The header of a `TRUNCATE` that `DebeziumTransform` has flattened.
 const TRUNCATE_HEADER: &str = "__ottla.truncate";
+/// The header of a `TRUNCATE` whose topic also has the rows of other tables.
+const MERGED_HEADER: &str = "__ottla.merged";
 
 /// False for a repair's markers, unless the source is a table.
 pub(super) fn is_read(record: &ConsumedRecord, kind: SourceKind) -> bool {
@@ -72,8 +74,18 @@ impl Detector {
         if let Some(marker) = marker(record) {
             return Ok(parse_marker(marker));
         }
-        let is_truncate = record.headers.iter().any(|header| &*header.name == TRUNCATE_HEADER)
-            || self.has_truncate_event(table, record).await?;
+        let has_header = |name| record.headers.iter().any(|header| &*header.name == name);
+        if has_header(MERGED_HEADER) {
+            let (Source { name, topic, .. }, offset) = (table, record.offset);
+            return Err(Error::fatal(format!(
+                "the rows of table {name} are unknown, because the TRUNCATE at offset {offset} of \
+                 topic {topic} applies to only one of the tables in that topic; capture each table \
+                 to a topic of its own, or keep the truncated rows by creating the table with \
+                 {MATCH_KSQLDB}"
+            )));
+        }
+        let is_truncate =
+            has_header(TRUNCATE_HEADER) || self.has_truncate_event(table, record).await?;
         let truncate = if partitions == 1 { Removal::Truncate } else { Removal::UnorderedTruncate };
         Ok(is_truncate.then_some(truncate))
     }

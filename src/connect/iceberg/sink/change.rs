@@ -4,7 +4,7 @@ use super::{envelope::Typed, keys};
 use crate::{
     api::{Config, Data, Error, Problem, Record, Result, Schema, Value},
     postgres::{
-        headers::{SNAPSHOT_PENDING, TRUNCATE, unavailable_field},
+        headers::{SNAPSHOT_PENDING, TRUNCATE, is_merged, unavailable_field},
         placeholder::Placeholder,
     },
 };
@@ -62,6 +62,8 @@ pub(super) struct Changes {
     /// False if that path is the default, which a row need not have.
     expects_cdc_field: bool,
     evolves: bool,
+    /// Whether a field selects the table, and so can separate the source tables of one topic.
+    is_routed: bool,
     placeholder: Placeholder,
 }
 
@@ -77,6 +79,7 @@ impl Changes {
             cdc_field: cdc_field.map(Into::into).collect(),
             expects_cdc_field: config.get(keys::CDC_FIELD).is_some(),
             evolves: config.flag(keys::EVOLVE),
+            is_routed: config.get(keys::ROUTE_FIELD).is_some(),
             placeholder: Placeholder::new(config.text(keys::PLACEHOLDER))
                 .map_err(|reason| Problem::new(keys::PLACEHOLDER, reason))?,
         }))
@@ -98,6 +101,15 @@ impl Changes {
             Some(_) => return Err(Error::data("the change event has an unknown op")),
             None => self.operation_of_row(Typed::of(&value), record),
         };
+        if operation == Operation::Truncate
+            && !self.is_routed
+            && record.headers.iter().any(is_merged)
+        {
+            return Err(Error::data(
+                "the source table was truncated, but its topic also has the rows of other tables; \
+                 mirror each table from a topic of its own",
+            ));
+        }
         let (is_envelope, is_new_row) = (envelope.is_some(), matches!(envelope, Some("c" | "r")));
         let may_be_delete = !is_envelope
             && operation == Operation::Upsert

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     api::{Data, Error, Origin, Record, Result, Schema, SinkRecord, Type, Value},
     jdbc::time::MICROS_PER_DAY,
-    postgres::headers::{SNAPSHOT_PENDING, exact_value, unavailable_field},
+    postgres::headers::{SNAPSHOT_PENDING, exact_value, is_merged, unavailable_field},
 };
 
 /// PostgreSQL's limit for a table.
@@ -163,6 +163,16 @@ impl<'a> Change<'a> {
             }
             Operation::Truncate if options.truncates == Some(false) => {
                 return Ok(Err("truncate_disabled"));
+            }
+            Operation::Truncate
+                if record.headers.iter().any(is_merged)
+                    && !options.table_format.contains("${source.table}") =>
+            {
+                return Err(Error::data(
+                    "the source table was truncated, but its topic also has the rows of other \
+                     tables; delete its rows from the copy and set truncate.enabled=false, or name \
+                     the copies by ${source.table}",
+                ));
             }
             _ => {}
         }

@@ -222,12 +222,15 @@ async fn convert(
             }
             let now_ms = run.runtime.0.environment.clock.wall_ms();
             let (mut records, mut bytes) = (Vec::with_capacity(polled.len()), 0);
-            for record in polled {
+            for mut record in polled {
                 let topic = Arc::clone(&record.topic);
                 if let Some(marker) = Marker::from_record(&record) {
                     let routed = router.route(&run, &mut pipeline, topic, marker).await?;
                     records.extend(routed.map(Item::Marker));
                     continue;
+                }
+                if repairs::is_truncate(&record) {
+                    repairs::mark_if_merged(&run, &mut pipeline, &mut record).await?;
                 }
                 let outgoing = pipeline.outgoing(record, now_ms).await;
                 match outgoing.and_then(|it| it.map(|it| check(it, max_record_bytes)).transpose()) {

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a topic receives a table's markers only if it has all rows of that table and no others.
 //! An `End` goes to exactly the partitions that have its `Begin`. A repair without markers is an
-//! ordinary snapshot, and leaves a problem until a later one has them.
+//! ordinary snapshot, and leaves a problem until a later one has them. A truncate in any other topic
+//! gets a header, so that its readers do not delete the rows of other tables.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,8 +15,9 @@ use ottla_core::base::shell_word;
 use tokio::time::timeout;
 
 use crate::{
-    api::{Error, Marker, OutputTopics, Phase, Report, Result, Route},
+    api::{Error, Marker, OutputTopics, Phase, Record, Report, Result, Route},
     cdc::{Capture, CapturedTable},
+    postgres::headers,
     task::{keys, pipeline::Pipeline, supervisor::Run},
 };
 
@@ -45,10 +47,7 @@ impl MarkerRouter {
     ) -> Result<Option<RoutedMarker>> {
         let mut route = match (marker.phase, self.open.remove(&topic)) {
             (Phase::End, Some(route)) => route,
-            _ if pipeline.has_routers(&topic) => {
-                pipeline.route_markers(&topic, &topics_of(&Box::pin(captured_tables(run)).await?))
-            }
-            _ => pipeline.route_markers(&topic, []),
+            _ => route_table(run, pipeline, &topic).await?,
         };
         let id = &run.reporter.id;
         // Captures of several shards may share a topic, and one of them has only its own rows.
@@ -80,6 +79,37 @@ impl MarkerRouter {
         }
         Ok(None)
     }
+}
+
+/// Where the transforms send the rows of the table whose topic is `topic`.
+async fn route_table(run: &Run, pipeline: &mut Pipeline, topic: &Arc<str>) -> Result<Route> {
+    if !pipeline.has_routers(topic) {
+        return Ok(pipeline.route_markers(topic, []));
+    }
+    let tables = Box::pin(captured_tables(run)).await?;
+    Ok(pipeline.route_markers(topic, &topics_of(&tables)))
+}
+
+pub(super) fn is_truncate(Record { key, value, .. }: &Record) -> bool {
+    let operation = || value.value.field(value.schema.as_deref(), "op");
+    key.value.is_null() && operation().is_some_and(|(_, code)| code.as_str() == Some("t"))
+}
+
+/// Marks a truncate whose topic does not have exactly the rows of its table.
+pub(super) async fn mark_if_merged(
+    run: &Run,
+    pipeline: &mut Pipeline,
+    truncate: &mut Record,
+) -> Result<()> {
+    let is_merged = match route_table(run, pipeline, &truncate.topic).await? {
+        Route::To(routed) => run.reporter.host.other_source(&run.reporter.id, &routed).is_some(),
+        Route::Mixed => true,
+        Route::Dropped => false,
+    };
+    if is_merged {
+        truncate.headers.push(headers::merged());
+    }
+    Ok(())
 }
 
 /// Adds each of the `deleted` topics to `outputs` if a repair of one table would write all of it again.
@@ -119,7 +149,7 @@ async fn captured_tables(run: &Run) -> Result<Vec<CapturedTable>> {
     };
     let tables = timeout(LIST_TIMEOUT, capture.tables(&run.config, &run.runtime.0.environment));
     let tables = tables.await.unwrap_or_else(|_| Err(Error::retriable("the query timed out")));
-    tables.map_err(|error| error.context("cannot list the tables for a repair"))
+    tables.map_err(|error| error.context("cannot list the captured tables"))
 }
 
 /// Compares the topic of each repair at its two markers. No I/O.

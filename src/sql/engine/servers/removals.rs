@@ -35,11 +35,14 @@ fn marker(phase: &str, id: i64) -> Record {
     with_header("__ottla.repair", &text, Record { timestamp_ms: 1, ..Record::default() })
 }
 
-/// It declares neither `op` nor `source`.
+/// It declares neither `op` nor `source`. A stream creates the topic, because that of a table is
+/// compacted, and would reject the records without a key.
 fn table(name: &str, topic: &str, partitions: i32) -> String {
+    let with =
+        format!("WITH (KAFKA_TOPIC='${topic}', FORMAT='CONNECT_JSON', PARTITIONS={partitions})");
     format!(
-        "CREATE TABLE {name} (id INT PRIMARY KEY, after STRUCT<n INT>) \
-         WITH (KAFKA_TOPIC='${topic}', FORMAT='CONNECT_JSON', PARTITIONS={partitions});"
+        "CREATE STREAM raw_{name} (id INT KEY, after STRUCT<n INT>) {with}; \
+         CREATE TABLE {name} (id INT PRIMARY KEY, after STRUCT<n INT>) {with};"
     )
 }
 
@@ -189,6 +192,24 @@ async fn with_several_partitions_a_truncate_stops_queries_until_a_repair() {
     let join = "CREATE TABLE joined AS SELECT c.id, n FROM changes c JOIN copy ON c.id = copy.id;";
     server.check(join).await;
     server.expect_failure("CTAS_JOINED", "does not store them").await;
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_truncate_in_a_merged_topic_stops_queries_and_deletes_no_row() {
+    let server = Server::with_changes(1).await;
+    server.check(COPY).await;
+    server.send(&[row(1, 1)]).await;
+    server.expect_rows("[1,1]").await;
+    server.send(&[with_header("__ottla.merged", "true", truncate())]).await;
+    server.expect_failure("CTAS_COPY", "only one of the tables").await;
+    let script = "
+        SELECT COUNT(*) FROM changes;
+        ! only one of the tables
+        SELECT * FROM copy ORDER BY id;
+        = [1,1]";
+    server.check(script).await;
     server.stop().await;
 }
 

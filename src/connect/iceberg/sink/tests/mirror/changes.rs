@@ -204,6 +204,16 @@ async fn every_mode_handles_a_truncate() {
 }
 
 #[tokio::test]
+async fn a_truncate_in_a_merged_topic_is_rejected() {
+    let it = Fixture::new();
+    let mut run = it.run(MIRROR).await;
+    run.commit([event("c", 1, "")]).await;
+    let merged = Record { headers: vec![crate::postgres::headers::merged()], ..truncate() };
+    assert!(run.put([merged]).await[0].contains("rows of other tables"));
+    assert_eq!(it.live().await.len(), 1);
+}
+
+#[tokio::test]
 async fn a_transformed_delete_is_applied_or_reported() {
     let row = |op| record("{'id': 1}", &format!("{{'id': 1, '_cdc': {{'op': '{op}'}}}}"));
     let transform = "transforms.a.type=DebeziumTransform";
