@@ -265,3 +265,15 @@ async fn an_interval_that_its_column_would_truncate_is_a_bad_record() {
         }
     }
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn the_text_of_an_unknown_type_reaches_a_column_of_that_type() {
+    let db = Fixture::new(
+        "CREATE TYPE pair AS (a int, b text); CREATE TABLE t (p pair, l pg_lsn, b bytea)",
+    )
+    .await;
+    let values = row([("p", bytes(b"(1,x)")), ("l", bytes(b"0/1")), ("b", bytes(br"\\"))]);
+    put(&mut start(&db, &CONFLUENT, "").await, [record(0, values)]).await;
+    assert_eq!(db.sql("TABLE t").await, [r"(1,x)|0/1|\x5c5c"]);
+}
