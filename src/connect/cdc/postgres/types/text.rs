@@ -25,27 +25,29 @@ pub(super) fn array(text: &str) -> Option<Vec<Element<'_>>> {
 /// `opening` and `closing` have the brackets that its type quotes inside a part.
 pub(super) fn parts(text: &str, opening: &str, closing: &str) -> Option<Vec<Option<String>>> {
     let mut chars = text.split_once(|it| opening.contains(it))?.1.chars().peekable();
-    let (mut parts, mut is_quoted) = (vec![None], false);
-    while let Some(next) = chars.next() {
-        let literal = match next {
-            '\\' => chars.next(),
-            '"' if is_quoted && chars.next_if_eq(&'"').is_some() => Some('"'),
-            '"' => {
-                is_quoted = !is_quoted;
-                None
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let (mut is_quoted, mut has_quotes) = (false, false);
+    loop {
+        match chars.next() {
+            Some('\\') => part.extend(chars.next()),
+            Some('"') if is_quoted && chars.next_if_eq(&'"').is_some() => part.push('"'),
+            Some('"') => (is_quoted, has_quotes) = (!is_quoted, true),
+            Some(next) if is_quoted => part.push(next),
+            end @ (Some(',') | None) => {
+                // An array spells a null as NULL. Ranges and composites leave it empty.
+                let is_null = part.is_empty() || (opening == "{" && part == "NULL");
+                let text = std::mem::take(&mut part);
+                parts.push((has_quotes || !is_null).then_some(text));
+                has_quotes = false;
+                if end.is_none() {
+                    return Some(parts);
+                }
             }
-            _ if is_quoted => Some(next),
-            ',' => {
-                parts.push(None);
-                continue;
-            }
-            _ if opening.contains(next) || closing.contains(next) => continue,
-            _ => Some(next),
-        };
-        parts.last_mut()?.get_or_insert_with(String::new).extend(literal);
+            Some(next) if opening.contains(next) || closing.contains(next) => {}
+            Some(next) => part.push(next),
+        }
     }
-    // An array spells a null this way.
-    Some(parts.into_iter().map(|part| part.filter(|text| text != "NULL")).collect())
 }
 
 pub(super) fn hstore(mut rest: &str) -> Option<Vec<(Cow<'_, str>, Element<'_>)>> {
@@ -113,5 +115,12 @@ mod tests {
         assert_eq!(money("-$1,234.50", 2), "-1234.50");
         assert_eq!(money("1.234,50 €", 2), "1234.50");
         assert_eq!(money("(¥12)", 0), "-12");
+    }
+
+    #[test]
+    fn only_an_array_spells_a_null_and_only_without_quotes() {
+        let null = || Some("NULL".to_owned());
+        assert_eq!(parts(r#"{NULL,"NULL"}"#, "{", "}"), Some(vec![None, null()]));
+        assert_eq!(parts(r#"(NULL,,"")"#, "(", ")"), Some(vec![null(), None, Some(String::new())]));
     }
 }
