@@ -176,12 +176,15 @@ impl Row {
     /// Turns the second half of a key change into a move of the row that `delete` would remove.
     /// Returns false if the two records have the same result, or are the only way.
     pub(super) fn take_over(&mut self, delete: &Self, dialect: Dialect) -> bool {
-        let lacks_values = !self.shape.unchanged.is_empty();
         let is_useful = if self.has_fixed_key() {
             // That statement has a DELETE in its WITH, which MySQL and rules do not allow.
-            lacks_values && dialect == Dialect::Postgres && !self.table.dependencies.has_rules
+            dialect == Dialect::Postgres
+                && !self.table.dependencies.has_rules
+                && self.table.columns_besides(&self.shape.columns).next().is_some()
         } else {
-            lacks_values || self.shape.order != Order::Free || self.shape.is_numbered
+            !self.shape.unchanged.is_empty()
+                || self.shape.order != Order::Free
+                || self.shape.is_numbered
         };
         if !is_useful
             || self.shape.operation != Operation::Upsert

@@ -205,8 +205,8 @@ impl Sql<'_> {
 
     /// Moves the row that meets `condition` to its new key, with the values that the record lacks.
     fn reinsert(&self, condition: &str) -> String {
-        let kept =
-            Vec::from_iter(self.shape.unchanged.iter().map(|at| &*self.table.columns[*at].sql));
+        let kept = self.table.columns_besides(&self.shape.columns);
+        let kept = Vec::from_iter(kept.map(|column| &*column.sql));
         let insert = self.insert_from(&format!("{}, moved", self.rows()), &kept);
         format!("WITH moved AS ({} RETURNING t.*) {insert}", self.delete(condition))
     }

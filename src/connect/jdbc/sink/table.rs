@@ -315,6 +315,12 @@ impl Queries {
 }
 
 impl Table {
+    /// The columns that an insert can set, other than those at `indexes`.
+    pub(super) fn columns_besides(&self, indexes: &[usize]) -> impl Iterator<Item = &Column> {
+        let others = self.columns.iter().enumerate().filter(|(index, _)| !indexes.contains(index));
+        others.map(|(_, column)| column).filter(|it| it.generation != Generation::Expression)
+    }
+
     /// The index of a field's column.
     pub(super) fn position(&self, field: &str, options: &Options) -> Option<usize> {
         self.columns.get_index_of(field).or_else(|| match options.dialect() {

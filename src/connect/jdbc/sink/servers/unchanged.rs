@@ -84,10 +84,11 @@ async fn a_row_keeps_its_value_under_a_new_key_that_no_update_can_set() {
     for on_delete in ["CASCADE", "SET NULL", "NO ACTION"] {
         let db = Fixture::new(&format!(
             "CREATE TABLE t (id int PRIMARY KEY GENERATED ALWAYS AS IDENTITY, n int UNIQUE,
-                             big text NOT NULL);
+                             big text NOT NULL, own text);
              CREATE TABLE c (id int PRIMARY KEY, note text,
                              parent int REFERENCES t ON UPDATE CASCADE ON DELETE {on_delete});
-             INSERT INTO t (n, big) VALUES (1, 'kept'); INSERT INTO c VALUES (7, 'own', 1)"
+             INSERT INTO t (n, big, own) VALUES (1, 'kept', 'mine');
+             INSERT INTO c VALUES (7, 'own', 1)"
         ))
         .await;
         // The capture has found the row under neither of its new keys.
@@ -104,12 +105,12 @@ async fn a_row_keeps_its_value_under_a_new_key_that_no_update_can_set() {
         for record in numbered(0, moved(1, 2).into_iter().chain(moved(2, 3)).chain([next])) {
             assert_eq!(task.put(vec![record], false).await, Ok(Vec::new()), "{on_delete}");
         }
-        assert_eq!(db.sql("TABLE t; TABLE c").await, ["3|1|kept", "7|own|3"], "{on_delete}");
+        assert_eq!(db.sql("TABLE t; TABLE c").await, ["3|1|kept|mine", "7|own|3"], "{on_delete}");
         assert_eq!(problems(&task), "");
 
         // A snapshot has already delivered the row under its new key.
         put(&mut task, moved(2, 3)).await;
-        assert_eq!(db.sql("TABLE t; TABLE c").await, ["3|1|kept", "7|own|3"], "{on_delete}");
+        assert_eq!(db.sql("TABLE t; TABLE c").await, ["3|1|kept|mine", "7|own|3"], "{on_delete}");
     }
 }
 
