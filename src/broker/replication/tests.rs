@@ -20,28 +20,21 @@ use ottla_core::{
         Blocking, BrokerEpoch, DirectoryId, LeaderEpoch, LogLimit, NodeId, Offset, PartitionEpoch,
         PartitionIndex, ProducerEpoch, ProducerId, TokioClock, TopicId, TopicPartition,
     },
-    config::{NodeConfig, TopicConfig},
+    config::TopicConfig,
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord, Producer},
 };
-use ottla_log::{
-    Dir as _, LogConfig, LogDirectory, MetaProperties, Origin, SimDir, SimFault, SimOperation,
-};
+use ottla_log::{Dir as _, LogConfig, LogDirectory, Origin, SimDir, SimFault, SimOperation};
 use ottla_logging::CapturedLogs;
 use ottla_metadata::{
     Batch, ConfigResourceType, MetadataImage, directory,
-    records::{
-        ConfigRecord, LeaderChange, PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord,
-        TopicRecord,
-    },
+    records::{ConfigRecord, LeaderChange, PartitionChangeRecord, RegisterBrokerRecord},
 };
-use ottla_transport::OpenError;
 use parking_lot::Mutex;
 use tokio::time::{self, Instant};
 
 pub(super) use super::simulated::{DIRECTORY, INCARNATION, NODE, NOW_MS, image, opened, opened_on};
 use super::{
-    Acks, AppendError, Carrier, FetchError, Isolation, Metrics, Opener, Partition, Partitions,
-    PartitionsConfig, Source,
+    Acks, AppendError, Carrier, FetchError, Isolation, Metrics, Partition, Source,
     alter::IsrQuestions,
     deadlines::Deadlines,
     io::DirectoryIo,

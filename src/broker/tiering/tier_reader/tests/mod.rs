@@ -6,7 +6,7 @@ mod faults;
 mod limits;
 mod transactions;
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -14,25 +14,18 @@ use ottla_core::{
     base::{
         LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition,
     },
-    config::{BrokerLayers, RemoteConfig},
     protocol::batch::{Attributes, BatchBuilder, BatchOptions, Batches, NewRecord, Producer},
 };
 use ottla_log::{AbortedTxn, EpochStart, ReadLimits};
-use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::{
-    Environment, ReadError, RemoteBatches, RemoteRead, Replica, TierReader,
-    cache::BACKOFF,
-    error::Reason,
-    simulated::{SimulatedStore as Store, WRITER},
+    ReadError, RemoteBatches, RemoteRead, Replica, TierReader, cache::BACKOFF, error::Reason,
+    simulated::SimulatedStore as Store,
 };
 use crate::{
-    bucket::{
-        Bucket, BucketError, Condition, Entry, Object, Reply, SharedBucket, SimulatedBucket,
-        Version,
-    },
-    tier::{Chunk, ChunkBuilder, Fence, Manifest, ObjectId, PageRef, Place, Trailer},
+    bucket::{Bucket, Condition},
+    tier::{Chunk, Manifest, PageRef, Trailer},
 };
 
 const MIB: u64 = 1 << 20;
