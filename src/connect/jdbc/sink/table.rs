@@ -317,7 +317,8 @@ impl Queries {
 impl Table {
     /// The columns that an insert can set, other than those at `indexes`.
     pub(super) fn columns_besides(&self, indexes: &[usize]) -> impl Iterator<Item = &Column> {
-        let others = self.columns.iter().enumerate().filter(|(index, _)| !indexes.contains(index));
+        let others =
+            self.columns.values().enumerate().filter(|(index, _)| !indexes.contains(index));
         others.map(|(_, column)| column).filter(|it| it.generation != Generation::Expression)
     }
 
