@@ -48,6 +48,12 @@ impl GroupMetrics {
     }
 }
 
+impl Default for GroupMetrics {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl GroupShard {
     pub fn with_metrics(mut self, metrics: GroupMetrics) -> Self {
         self.metrics = metrics;

@@ -93,6 +93,10 @@ impl<S: Default, P: Default> Sessions<S, P> {
         self.sessions.len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.sessions.is_empty()
+    }
+
     pub fn find(&mut self, key: &MemberKey) -> Option<&mut Session<S, P>> {
         self.sessions.get_mut(key)
     }

@@ -30,3 +30,9 @@ impl Metrics {
         self.0[outcome as usize].increment(1);
     }
 }
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self::new()
+    }
+}

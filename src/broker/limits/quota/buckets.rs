@@ -50,6 +50,10 @@ impl Buckets {
         self.buckets.len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.buckets.is_empty()
+    }
+
     /// How long the client must wait for the usage so far.
     pub fn delay(&self, limit: &Limit, now: Duration) -> Duration {
         delay_for(limit, self.used_seconds(limit, now))

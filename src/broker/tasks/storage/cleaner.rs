@@ -103,6 +103,12 @@ impl Metrics {
     }
 }
 
+impl Default for Metrics {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 /// Why a log is left alone: as long as it is what it was when it failed.
 struct Uncleanable {
     config: Arc<LogConfig>,

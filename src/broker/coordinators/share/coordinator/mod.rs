@@ -117,3 +117,9 @@ impl Metrics {
         Self { snapshots, updates, tombstones }
     }
 }
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self::new()
+    }
+}

@@ -86,6 +86,12 @@ impl Metrics {
     }
 }
 
+impl Default for Metrics {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 /// The handles that repair uses.
 pub struct Repair {
     pub node: NodeId,
