@@ -1,9 +1,9 @@
 //! Replicas that move to another log directory of this node (KIP-113): where to, and how far.
 //!
-//! [`log::copy`] copies the log in steps, at the pace of the task that drives the move, and
-//! [`log::swap`] replaces it. The controller is notified afterwards. The old directory keeps its
-//! files until the image has the replica in the new one, so that a crash never brings the old log
-//! back.
+//! [`ottla_log::copy`] copies the log in steps, at the pace of the task that drives the move, and
+//! [`ottla_log::swap`] replaces it. The controller is notified afterwards. The old directory keeps
+//! its files until the image has the replica in the new one, so that a crash never brings the old
+//! log back.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
