@@ -51,6 +51,8 @@ fn the_reference_lists_exactly_the_exported_metrics() {
         names.filter(|name| name.chars().all(is_part_of_name)).map(str::to_owned).collect()
     };
     let code = code(&["broker", "registry", "link", "logging", "connect/task", "sql/runtime"]);
+    // A log target that names a crate looks like a metric.
+    let code = code.replace("target: \"ottla_", "");
     let mut documented = names(&read("docs/reference/services.md"), '`');
     documented.retain(|name| name.starts_with("ottla_sql_"));
     documented.extend(names(&read("docs/reference/metrics.md"), '`'));
@@ -75,7 +77,7 @@ fn the_reference_lists_exactly_the_operator_routes() {
 
 #[test]
 fn the_reference_lists_exactly_the_blockers_of_a_stop() {
-    let code = without_comments(&read("src/broker/control/cluster/reports/can_stop/mod.rs"));
+    let code = without_comments(&read("src/broker/cluster/reports/can_stop/mod.rs"));
     let variants = between(&code, "enum Kind {", "}").lines();
     let variants = variants.filter_map(|line| line.trim().strip_suffix(','));
     let page = read("docs/reference/findings.md");
@@ -114,7 +116,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ("size of a batch | 256 MiB |", "core/protocol/batch/records.rs", "uncompressed_bytes: 256 * 1024 * 1024 }"),
     ("Fetch wait time | 60 s |", "broker/api/records/fetch.rs", " WAIT_MAX: Duration = Duration::from_secs(60);"),
     ("| 1,000,000, and at most one per 4 KiB", "broker/api/pipeline/context.rs", "/ 4096).unwrap_or(usize::MAX).min(1_000_000)"),
-    ("| 1 MiB of metadata |", "broker/control/quorum/core/types.rs", "entry_max_bytes: 1 << 20,"),
+    ("| 1 MiB of metadata |", "broker/quorum/core/types.rs", "entry_max_bytes: 1 << 20,"),
     ("at most 10,000 connections", "core/protocol/connections.rs", "LIMIT_MAX: usize = 10_000;"),
     ("| Connections | 256.", "broker/node/endpoint/mod.rs", "CONNECTIONS: usize = 256;"),
     ("and headers | 32 KiB |", "core/http/server.rs", "head_bytes: 32 << 10,"),
