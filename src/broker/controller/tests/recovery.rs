@@ -115,7 +115,7 @@ fn the_comparing_states_are_written_and_read_in_the_format_of_level_5() {
     use ottla_core::base::{PartitionIndex, TopicId, TopicPartition};
     use ottla_metadata::{Batch, MetadataImage};
 
-    const FIXTURE: &str = "../tests/release/fixtures/metadata-version-5-comparison.txt";
+    const FIXTURE: &str = "../../../tests/release/fixtures/metadata-version-5-comparison.txt";
     let topic = TopicId(Uuid::from_u128(7));
     let at = TopicPartition { topic, partition: PartitionIndex(1) };
     let batch = MetadataImage::default().comparison_batches(&[at]).remove(0);

@@ -277,7 +277,7 @@ fn divergence_is_the_first_offset_with_another_epoch() {
 
 #[test]
 fn a_lost_offset_is_written_and_read_in_the_format_of_level_5() {
-    const FIXTURE: &str = "../../tests/release/fixtures/metadata-version-5-lost-object.txt";
+    const FIXTURE: &str = "../../../tests/release/fixtures/metadata-version-5-lost-object.txt";
     let mut manifest = sample().0;
     manifest.lost.0 = Some(Offset(2));
     let digits: String = manifest.encode().iter().map(|byte| format!("{byte:02x}")).collect();
@@ -287,7 +287,7 @@ fn a_lost_offset_is_written_and_read_in_the_format_of_level_5() {
 
 #[test]
 fn a_chunks_arrival_is_written_and_read_in_the_format_of_level_7() {
-    const FIXTURE: &str = "../../tests/release/fixtures/metadata-version-7-chunk-footer.txt";
+    const FIXTURE: &str = "../../../tests/release/fixtures/metadata-version-7-chunk-footer.txt";
     let Sealed { chunk, body, .. } = sealed_with_arrival(4, Some(3_000));
     let footer = &body[body.len() - 2];
     let digits: String = footer.iter().map(|byte| format!("{byte:02x}")).collect();

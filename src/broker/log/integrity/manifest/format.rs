@@ -212,7 +212,7 @@ impl Stamp {
 mod tests {
     use super::*;
 
-    const FIXTURE: &str = "../../tests/release/fixtures/metadata-version-5-evicted-log.txt";
+    const FIXTURE: &str = "../../../tests/release/fixtures/metadata-version-5-evicted-log.txt";
 
     #[test]
     fn the_age_of_evicted_records_is_written_and_read_in_the_format_of_level_5() {
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn arrival_times_are_written_and_read_in_the_format_of_level_7() {
-        const ARRIVALS: &str = "../../tests/release/fixtures/metadata-version-7-arrivals.txt";
+        const ARRIVALS: &str = "../../../tests/release/fixtures/metadata-version-7-arrivals.txt";
         let mirror =
             MirrorEpochs { mirrored_below: LeaderEpoch(-1), truncated_in: LeaderEpoch(-1) };
         let manifest = Manifest {

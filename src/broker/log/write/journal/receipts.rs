@@ -201,7 +201,7 @@ mod tests {
     use super::*;
     use crate::{SimDir, fs::dir::read_all};
 
-    const FIXTURE: &str = "../../tests/release/fixtures/metadata-version-5-receipts.txt";
+    const FIXTURE: &str = "../../../tests/release/fixtures/metadata-version-5-receipts.txt";
     const SALT: u64 = 0x0102_0304_0506_0708;
 
     #[test]

@@ -24,8 +24,8 @@ use crate::{
 
 const MINUTE: Duration = Duration::from_secs(60);
 const YEAR_MS: i64 = 365 * 86_400_000;
-const FIXTURE: &str = "../../tests/release/fixtures/metadata-version-5-restore.txt";
-const WRITERS_FIXTURE: &str = "../../tests/release/fixtures/metadata-version-7-tail-writers.txt";
+const FIXTURE: &str = "../../../tests/release/fixtures/metadata-version-5-restore.txt";
+const WRITERS_FIXTURE: &str = "../../../tests/release/fixtures/metadata-version-7-tail-writers.txt";
 
 fn node(bucket: &SimulatedBucket, id: u32, duty: Duty) -> JoinHandle<()> {
     let writer = copies::Quorum::new().writer(id, "lock");
