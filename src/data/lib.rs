@@ -2,5 +2,6 @@
 //! Connect and SQL share them. This crate is internal.
 
 pub mod api;
+pub mod capture;
 pub mod converter;
 pub mod date_pattern;
