@@ -1,35 +1,11 @@
-//! Registers the converters, which `ottla-data` implements, and applies a connector's config to them.
+//! Finds the changed defaults of a connector's converters and transforms.
 
-use ottla_data::{
-    api::{Loss, LossRule},
-    converter::{IGNORE_DEFAULT, REPLACE_NULL, TIME_PRECISION},
-};
+use ottla_data::converter::{IGNORE_DEFAULT, REPLACE_NULL, TIME_PRECISION};
 
 use crate::{
-    api::{
-        Catalog, ChangedDefault, ConfigDef, ConnectorKind, Lossy, LossyModes, RawConfig,
-        with_prefix,
-    },
+    api::{Catalog, ChangedDefault, ConfigDef, ConnectorKind, RawConfig, with_prefix},
     transform,
 };
-
-/// Adds every converter.
-pub(crate) fn register(catalog: &mut Catalog) {
-    catalog.converters.extend(ottla_data::converter::plugins());
-}
-
-/// Makes a loss in a conversion a bad record, unless `modes` allow it.
-pub(crate) fn loss_rule(modes: LossyModes) -> LossRule {
-    Box::new(move |loss, cause| {
-        let mode = match loss {
-            Loss::RoundedNumber => Lossy::RoundNumbers,
-            Loss::TruncatedTime => Lossy::TruncateTimes,
-            Loss::ReplacedText => Lossy::ReplaceText,
-            Loss::DroppedField => Lossy::DropFields,
-        };
-        modes.require(mode, cause)
-    })
-}
 
 /// The changed defaults of a connector's converters and transforms that `config` does not set, each
 /// with its full key. `config` includes the worker's default converters.

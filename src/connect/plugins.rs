@@ -7,7 +7,7 @@ use crate::api::Catalog;
 pub fn catalog() -> Catalog {
     let mut catalog = Catalog::default();
     crate::cdc::register(&mut catalog);
-    crate::converter::register(&mut catalog);
+    catalog.converters.extend(ottla_data::converter::plugins());
     crate::datagen::register(&mut catalog);
     crate::elasticsearch::register(&mut catalog);
     crate::file::register(&mut catalog);

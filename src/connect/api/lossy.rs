@@ -3,6 +3,8 @@
 
 use std::fmt::Display;
 
+use ottla_data::api::{Loss, LossRule};
+
 use super::{Error, Importance, Key, KeyType, RawConfig, Result};
 
 /// A way to change a value so that its target can hold it.
@@ -87,6 +89,19 @@ impl LossyModes {
 
 fn names(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|name| !name.is_empty())
+}
+
+/// Makes a loss in a conversion a bad record, unless `modes` allow it.
+pub(crate) fn loss_rule(modes: LossyModes) -> LossRule {
+    Box::new(move |loss, cause| {
+        let mode = match loss {
+            Loss::RoundedNumber => Lossy::RoundNumbers,
+            Loss::TruncatedTime => Lossy::TruncateTimes,
+            Loss::ReplacedText => Lossy::ReplaceText,
+            Loss::DroppedField => Lossy::DropFields,
+        };
+        modes.require(mode, cause)
+    })
 }
 
 #[cfg(test)]

@@ -11,9 +11,9 @@ use ottla_core::base::TopicId;
 use ottla_data::api::is_named;
 
 use super::{
-    Config, ConfigDef, Converter, Environment, Error, History, Origin, OutputTopics, PinStore,
-    Plugin, RawConfig, Record, Report, Result, SinkOffsets, SinkRecord, SourceBatch, SourceOffset,
-    SourceOffsets, SourcePartition, TaskId, Validation,
+    Capture, Config, ConfigDef, Converter, Environment, Error, History, Origin, OutputTopics,
+    PinStore, Plugin, RawConfig, Record, Report, Result, SinkOffsets, SinkRecord, SinkTables,
+    SourceBatch, SourceOffset, SourceOffsets, SourcePartition, TaskId, Validation,
 };
 
 /// What a task starts with.
@@ -119,6 +119,11 @@ pub(crate) trait SourceConnector: Connector {
         false
     }
 
+    /// The connector's tables, if it captures those of a database.
+    fn capture(&self) -> Option<&dyn Capture> {
+        None
+    }
+
     /// Checks an offset that a user submits. `None` removes the offset.
     fn check_offset(
         &self,
@@ -193,6 +198,21 @@ pub(crate) trait SinkConnector: Connector {
     /// A bad record that may not be skipped then pauses only its topic.
     fn isolates_topics(&self, _config: &Config) -> bool {
         false
+    }
+
+    /// The tables that the sink writes, for a mirror's plan and its comparison. `None` if the sink
+    /// supports neither.
+    fn tables(
+        &self,
+        _config: &Config,
+        _environment: &Environment,
+    ) -> Option<Result<Box<dyn SinkTables>>> {
+        None
+    }
+
+    /// The groups of another product's sink, whose offsets this one takes over.
+    fn inherited_groups(&self, _config: &RawConfig) -> Vec<String> {
+        Vec::new()
     }
 
     /// Applies a user's change of the group's offsets, for a sink that tracks its own progress.
@@ -390,6 +410,21 @@ impl ConnectorKind {
             Self::Source(source) => &**source,
             Self::Sink(sink) => &**sink,
         }
+    }
+
+    #[must_use]
+    pub(crate) fn capture(&self) -> Option<&dyn Capture> {
+        match self {
+            Self::Source(source) => source.capture(),
+            Self::Sink(_) => None,
+        }
+    }
+
+    /// The capture, if `config` sets `ottla.exact.copy`. The rest of `config` may be invalid.
+    #[must_use]
+    pub(crate) fn exact_capture(&self, config: &RawConfig) -> Option<&dyn Capture> {
+        let is_exact = config.get("ottla.exact.copy")?.trim().eq_ignore_ascii_case("true");
+        self.capture().filter(|_| is_exact)
     }
 }
 

@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_client::Partition;
+use ottla_data::capture::{Marker, REPAIR_HEADER};
 use serde_json::{Map, Value as Json};
 
-use super::{Data, Error, Value};
+use super::{Data, Error, Schema, Type, Value};
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Header {
@@ -24,6 +25,24 @@ pub(crate) struct Record {
     pub headers: Vec<Header>,
     /// Where a sink's record was consumed. Transforms do not change it. A source leaves it empty.
     pub origin: Option<Origin>,
+}
+
+impl Record {
+    /// The record that a source emits once, and that a sink receives from each partition.
+    pub(crate) fn from_marker(marker: &Marker, topic: Arc<str>) -> Self {
+        let data = Data::new(Schema::new(Type::String), marker.to_text().as_str().into());
+        let header = Header { name: REPAIR_HEADER.into(), data };
+        Self { topic, headers: vec![header], ..Self::default() }
+    }
+
+    /// The inverse of [`from_marker`](Self::from_marker). `None` for any other record.
+    pub(crate) fn marker(&self) -> Option<Marker> {
+        if !(self.value.value.is_null() && self.key.value.is_null()) {
+            return None;
+        }
+        let header = self.headers.iter().find(|header| &*header.name == REPAIR_HEADER)?;
+        Marker::parse(header.data.value.as_str()?.as_bytes())
+    }
 }
 
 /// The fields of a struct, or the entries of a map that have string keys.

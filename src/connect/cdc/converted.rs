@@ -14,7 +14,7 @@ use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 
 use super::testing::after;
-use crate::{api::*, converter::loss_rule};
+use crate::api::{loss_rule, *};
 
 const JSON: &str = "JsonConverter";
 

@@ -1,7 +1,7 @@
 //! Change data capture, with Debezium's config keys, records and offsets.
 //!
 //! `postgres` and `mysql` are the connectors. The other modules are what both need, and do no I/O,
-//! except `reading` and the store of `pins`.
+//! except the store of `pins`.
 
 #[cfg(test)]
 mod converted;
@@ -20,10 +20,6 @@ mod values;
 
 use std::sync::Arc;
 
-pub(crate) use self::{
-    reading::{Capture, CapturedTable, Reading},
-    repair::forgotten_holds,
-};
 use crate::api::{Catalog, ConnectorKind};
 
 /// A batch ends once its rows took this many bytes on the wire.

@@ -129,7 +129,7 @@ pub(super) fn payload(data: &Data) -> Json {
 pub(super) fn summary(records: &[Record], prefix: &str) -> Vec<String> {
     let line = |record: &Record| {
         let (topic, value) = (record.topic.trim_start_matches(prefix), payload(&record.value));
-        if let Some(marker) = Marker::from_record(record) {
+        if let Some(marker) = record.marker() {
             return format!("{topic} {:?}", marker.phase).to_lowercase();
         }
         let op = value["op"].as_str().unwrap_or("-");
@@ -143,14 +143,14 @@ pub(super) fn markers(records: &[Record]) -> Vec<String> {
     let line = |Marker { table, phase, .. }| {
         format!("{} {phase:?}", table.rsplit('.').next().unwrap()).to_lowercase()
     };
-    records.iter().filter_map(Marker::from_record).map(line).collect()
+    records.iter().filter_map(Record::marker).map(line).collect()
 }
 
 /// The records of a topic that make up its copy: those since the last repair, without its markers.
 pub(super) fn since_repair<'a>(records: &'a [Record], topic: &str) -> Vec<&'a Record> {
     let (mut kept, mut is_complete) = (Vec::new(), true);
     for record in records.iter().filter(|record| *record.topic == *topic) {
-        match Marker::from_record(record).map(|marker| marker.phase) {
+        match record.marker().map(|marker| marker.phase) {
             Some(Phase::Begin) => (kept, is_complete) = (Vec::new(), false),
             Some(Phase::End) => is_complete = true,
             None => kept.push(record),

@@ -12,9 +12,9 @@ use super::{
     document::{self, TIMESTAMP, Writer},
     keys::{ON_NULL, TIMESTAMP_FIELDS, VERSION_HEADER},
 };
-use crate::{
-    api::{Config, Error, Lossy, LossyModes, Origin, Problem, Record, Result, SinkRecord, Value},
-    postgres::{headers::SEND_UNCHANGED, placeholder::Placeholder},
+use crate::api::{
+    Config, Error, Lossy, LossyModes, Origin, Problem, Record, Result, SinkRecord, Value,
+    headers::SEND_UNCHANGED, placeholder::Placeholder,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use ottla_data::converter::json::{self, DecimalFormat, Style};
 
-use crate::{
-    api::{Data, Error, Header, MAX_DEPTH, Result, Schema, Type, Value, logical},
-    postgres::{headers::unavailable_field, placeholder::Placeholder},
+use crate::api::{
+    Data, Error, Header, MAX_DEPTH, Result, Schema, Type, Value, headers::unavailable_field,
+    logical, placeholder::Placeholder,
 };
 
 pub(super) const TIMESTAMP: &str = "@timestamp";

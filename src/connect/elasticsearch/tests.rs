@@ -447,7 +447,7 @@ async fn an_unchanged_value_stays_in_its_document_or_its_record_is_bad() {
 #[tokio::test]
 async fn a_field_that_a_header_marks_as_unchanged_is_never_stored() {
     let mut marked = records("t", 0, &[r#"a={"big":"x","n":1}"#, r#"a={"big":null,"n":2}"#]);
-    marked[1].record.headers.push(crate::postgres::headers::missing("big"));
+    marked[1].record.headers.push(crate::api::headers::missing("big"));
     for (keys, rejected, n) in [
         ("write.method=upsert", &[][..], 2),
         ("write.method=upsert key.ignore=true", &[1], 1),

@@ -3,7 +3,7 @@
 
 mod catalog;
 mod commit;
-pub(crate) mod compare;
+mod compare;
 mod mirror;
 mod rows;
 mod sink;
@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use ottla_core::base::{Clock as _, SystemClock};
 
-pub(crate) use self::sink::tabular::control_groups;
 use crate::api::{Catalog, ConnectorKind};
 
 pub(crate) fn register(plugins: &mut Catalog) {

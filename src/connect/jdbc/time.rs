@@ -5,10 +5,10 @@ use jiff::{
     tz::{Offset, TimeZone},
 };
 
-use crate::postgres::calendar::civil_from_days;
-pub(super) use crate::postgres::calendar::{
-    INFINITY, MICROS_PER_DAY, MICROS_PER_SECOND, NEGATIVE_INFINITY, parse_date, parse_time,
-    parse_timestamp,
+use crate::api::calendar::civil_from_days;
+pub(super) use crate::{
+    api::calendar::{INFINITY, MICROS_PER_DAY, MICROS_PER_SECOND, NEGATIVE_INFINITY},
+    postgres::calendar::{parse_date, parse_time, parse_timestamp},
 };
 
 pub(super) fn check_zone(name: &str) -> Result<(), String> {

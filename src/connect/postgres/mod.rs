@@ -3,8 +3,6 @@
 pub(crate) mod calendar;
 mod client;
 mod error;
-pub(crate) mod headers;
-pub(crate) mod placeholder;
 mod quote;
 #[cfg(test)]
 mod servers;

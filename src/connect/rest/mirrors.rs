@@ -22,11 +22,12 @@ use super::{
     configs::{Posted, find},
 };
 use crate::{
-    api::{Error, Preparer as _, RunState},
-    cdc::{Capture, CapturedTable},
+    api::{
+        CapturedTable, ComparisonOptions, ComparisonRequest, Config, ConnectorKind, Environment,
+        Error, Preparer as _, Progress, RunState, SinkTables,
+    },
     distributed::{ConnectorInfo, Herder},
-    iceberg::compare::{Comparison, Options, Progress, SinkTables},
-    task::{self, Checked, ConnectorPair, DetachedConnector},
+    task::{self, Checked, DetachedConnector, DetachedPair},
 };
 
 const TABLES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,7 +89,7 @@ pub(super) async fn tables(call: Call) -> Reply {
         return Err(invalid(problem.map_or("the config is invalid", |it| &it.message)));
     };
     let listed = async {
-        match Capture::of(&kind) {
+        match kind.capture() {
             Some(capture) => {
                 let mut tables = capture.tables(&config, &app.environment).await?;
                 for table in tables.iter_mut().filter(|it| it.obstacle.is_none()) {
@@ -96,7 +97,7 @@ pub(super) async fn tables(call: Call) -> Reply {
                 }
                 Ok(tables.iter().map(with_columns).collect())
             }
-            None => SinkTables::open(&kind, &config, &app.environment)?.describe(name).await,
+            None => sink_tables(&kind, &config, &app.environment)?.describe(name).await,
         }
     };
     match timeout(TABLES_TIMEOUT, listed).await {
@@ -107,6 +108,18 @@ pub(super) async fn tables(call: Call) -> Reply {
              the config",
         )),
     }
+}
+
+fn sink_tables(
+    kind: &ConnectorKind,
+    config: &Config,
+    environment: &Environment,
+) -> Result<Box<dyn SinkTables>, Error> {
+    let tables = match kind {
+        ConnectorKind::Sink(sink) => sink.tables(config, environment),
+        ConnectorKind::Source(_) => None,
+    };
+    tables.unwrap_or_else(|| Err(Error::fatal("the connector is not an Iceberg sink")))
 }
 
 fn with_columns(table: &CapturedTable) -> Value {
@@ -148,18 +161,12 @@ fn rejection(error: Error) -> ApiError {
     }
 }
 
-fn capture(source: &DetachedConnector, name: &str) -> Result<Capture, ApiError> {
-    Capture::of(&source.kind).ok_or_else(|| {
-        ApiError::bad_request(format!("connector {name} captures no PostgreSQL or MySQL tables"))
-    })
-}
-
 /// Whether a capture's topics have the rows of all its tables.
 pub(super) async fn snapshot(call: Call) -> Reply {
     let herder = call.app.herder().await?;
     let mut source = detach(&call, &herder, &herder.connector(call.name()).await?).await?;
-    let capture = capture(&source, call.name())?;
     let offsets = source.offsets().await;
+    let capture = source.capture().map_err(rejection)?;
     let is_complete = offsets.and_then(|it| capture.is_snapshot_complete(source.config(), &it));
     let is_complete =
         is_complete.map_err(|error| ApiError::unavailable(source.redact(&error.to_string())))?;
@@ -170,10 +177,11 @@ pub(super) async fn snapshot(call: Call) -> Reply {
 pub(super) async fn backlog(call: Call) -> Reply {
     let herder = call.app.herder().await?;
     let mut source = detach(&call, &herder, &herder.connector(call.name()).await?).await?;
-    let capture = capture(&source, call.name())?;
+    source.capture().map_err(rejection)?;
     let read = async {
         let offsets = source.offsets().await?;
-        capture.backlog(source.config(), source.environment(), &offsets).await
+        let backlog = source.capture()?.backlog(source.config(), source.environment(), &offsets);
+        backlog.await
     };
     let bytes = timeout(BACKLOG_TIMEOUT, Box::pin(read)).await;
     let bytes = bytes.unwrap_or_else(|_| Err(Error::retriable("the database did not respond")));
@@ -218,11 +226,11 @@ async fn find_source(herder: &Herder, sink: &ConnectorInfo) -> Result<ConnectorI
 }
 
 async fn start(call: &Call, herder: &Herder, key: Key) -> Result<Arc<Job>, ApiError> {
-    let options: Options = serde_json::from_value(call.object()?.into())
+    let options: ComparisonOptions = serde_json::from_value(call.object()?.into())
         .map_err(|error| ApiError::bad_request(format!("the body is malformed: {error}")))?;
     let sink_info = herder.connector(call.name()).await?;
     let sink = detach(call, herder, &sink_info).await?;
-    let sink_tables = SinkTables::open(&sink.kind, sink.config(), sink.environment());
+    let sink_tables = sink_tables(&sink.kind, sink.config(), sink.environment());
     let sink_tables =
         sink_tables.map_err(|error| ApiError::bad_request(sink.redact(&error.to_string())))?;
     if !sink_tables.is_mirror() {
@@ -237,9 +245,10 @@ async fn start(call: &Call, herder: &Herder, key: Key) -> Result<Arc<Job>, ApiEr
     };
     let source = detach(call, herder, &source_info).await?;
     let pins = herder.pins(&source_info.name).await?;
-    let capture = capture(&source, &source_info.name)?.with_pins(&source_info.name, pins);
+    source.capture().map_err(rejection)?;
     let clients = call.app.security.clients_of(&call.caller).await.map_err(rejection)?;
-    let pair = ConnectorPair::new(source, sink, &*clients).await.map_err(rejection)?;
+    let traces = sink_info.tasks.iter().filter_map(|task| task.status.trace.clone()).collect();
+    let pair = DetachedPair::new(source, pins, sink, traces, &*clients).await.map_err(rejection)?;
     let is_halted =
         |state| matches!(state, RunState::Paused | RunState::Stopped | RunState::Failed);
     let [is_source_halted, is_sink_halted] = [&source_info, &sink_info].map(|info| {
@@ -267,21 +276,18 @@ async fn start(call: &Call, herder: &Herder, key: Key) -> Result<Arc<Job>, ApiEr
         all.insert(key.clone(), Arc::clone(&job));
     }
     let progress = job.progress.clone();
-    let comparison = Comparison {
-        pair,
-        capture,
-        sink_tables,
+    let request = ComparisonRequest {
+        pair: Box::new(pair),
         options,
         is_source_halted,
         is_sink_halted,
-        sink_traces: sink_info.tasks.iter().filter_map(|task| task.status.trace.clone()).collect(),
         progress,
     };
     let own = Arc::clone(&job);
     tokio::spawn(async move {
         let result = tokio::select! {
-            result = AssertUnwindSafe(Box::pin(comparison.run())).catch_unwind() => match result {
-                Ok(tables) => tables.map(|tables| json!(tables)),
+            result = AssertUnwindSafe(sink_tables.compare(request)).catch_unwind() => match result {
+                Ok(tables) => tables,
                 Err(_) => Err("the comparison panicked; please report it as a bug".to_owned()),
             },
             error = clients.revoked() => Err(error.to_string()),

@@ -17,13 +17,14 @@ use super::{
     Runtime, TaskHost,
     overrides::ConsumerSettings,
     pipeline::{Failure, Outgoing, Pipeline},
-    sink::Inputs,
+    sink::{Inputs, paused_text},
     source::offsets::OffsetStore,
     supervisor::{Command, Reporter, Run},
 };
 use crate::api::{
-    Clients, Config, ConnectorKind, Environment, Error, Marker, Origin, PinStore, Pins, Prepared,
-    Record, Result, RunState, SinkOffsets, SinkRecord, SourceOffsets, TaskId,
+    Capture, CaptureState, CapturedTable, Clients, Config, ConnectorKind, ConnectorPair,
+    Environment, Error, Marker, Origin, PinStore, Pins, Prepared, Reading, Record, Result,
+    RunState, SinkOffsets, SinkRecord, SourceOffsets, TaskId,
 };
 
 const POLL: Duration = Duration::from_secs(1);
@@ -97,6 +98,16 @@ impl DetachedConnector {
         &self.run.runtime.0.environment
     }
 
+    /// Fails for any other connector than a capture.
+    pub(crate) fn capture(&self) -> Result<&dyn Capture> {
+        self.kind.capture().ok_or_else(|| {
+            Error::fatal(format!(
+                "connector {} captures no PostgreSQL or MySQL tables",
+                self.run.reporter.id.connector
+            ))
+        })
+    }
+
     /// A source's committed offsets.
     pub(crate) async fn offsets(&mut self) -> Result<SourceOffsets> {
         let (Run { runtime, prepared, .. }, name) = (&*self.run, &self.run.reporter.id.connector);
@@ -112,9 +123,13 @@ impl DetachedConnector {
 }
 
 /// Converts a source's records as the sink would receive them, and reads the topics between the two.
-pub(crate) struct ConnectorPair {
-    pub(crate) source: DetachedConnector,
-    pub(crate) sink: DetachedConnector,
+pub(crate) struct DetachedPair {
+    source: DetachedConnector,
+    /// The source's pinned columns.
+    pins: Pins,
+    sink: DetachedConnector,
+    /// Of the sink's tasks.
+    sink_traces: Vec<String>,
     /// Has the rights of the user who compares.
     client: Client,
     inputs: Inputs,
@@ -125,42 +140,26 @@ fn failed(Failure { stage, error, .. }: Failure) -> Error {
     error.context(format!("{} failed", stage.name()))
 }
 
-impl ConnectorPair {
+impl DetachedPair {
     pub(crate) async fn new(
         source: DetachedConnector,
+        pins: Pins,
         sink: DetachedConnector,
+        sink_traces: Vec<String>,
         caller: &dyn Clients,
     ) -> Result<Self> {
         let name = &sink.run.reporter.id.connector;
         let settings = ConsumerSettings::new(name, sink.config().raw())?;
         let client = caller.client(&format!("connector-comparison-{name}")).await?;
-        Ok(Self { inputs: Inputs::new(sink.config())?, source, sink, client, settings })
-    }
-
-    pub(crate) fn has_transforms(&self) -> bool {
-        [&self.source, &self.sink].iter().any(|it| !it.config().list("transforms").is_empty())
-    }
-
-    pub(crate) fn is_consumed(&self, topic: &str) -> bool {
-        matches!(&self.inputs, Inputs::Names(names) if names.iter().any(|name| name == topic))
-            || self.inputs.matches_pattern(topic)
-    }
-
-    /// The name under which the sink receives a field. `None` if a transform masks or drops it.
-    pub(crate) fn field_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
-        self.sink.pipeline.field_after(self.source.pipeline.field_after(name)?)
-    }
-
-    /// A source's record as the sink would receive it. `None` if it would not.
-    pub(crate) async fn deliver(&mut self, record: Record) -> Result<Option<SinkRecord>> {
-        let outgoing = self.source.pipeline.outgoing(record, 0).await.map_err(failed)?;
-        let Some(Outgoing { topic, record, .. }) = outgoing else { return Ok(None) };
-        if !self.is_consumed(&topic) {
-            return Ok(None);
-        }
-        let ottla_client::Record { key, value, headers, timestamp_ms } = record;
-        let consumed = ConsumedRecord { offset: 0, timestamp_ms, key, value, headers };
-        self.receive(&Partition::new(topic, 0), &consumed).await
+        Ok(Self {
+            inputs: Inputs::new(sink.config())?,
+            source,
+            pins,
+            sink,
+            sink_traces,
+            client,
+            settings,
+        })
     }
 
     async fn receive(
@@ -176,20 +175,8 @@ impl ConnectorPair {
         Ok(record.map(|record| SinkRecord { origin, record }))
     }
 
-    /// The offsets of the sink's group. A sink has stored every record below them.
-    pub(crate) async fn committed(&mut self) -> Result<SinkOffsets> {
-        let committed = self.client.committed(&self.settings.group.group, None).await;
-        let committed = committed.map_err(|error| {
-            client_error(&error).context("cannot read the offsets of the sink's group")
-        })?;
-        Ok(committed.into_iter().map(|(it, committed)| (it, committed.offset)).collect())
-    }
-
-    /// Passes the records of a topic to `visit`, from `starts` to at least its present end. It omits
-    /// those that the sink's converters and transforms reject, which change no table.
-    ///
-    /// Returns whether the topic exists. Fails unless the user may read it, even without records.
-    pub(crate) async fn read(
+    /// See [`ConnectorPair::read_topic`].
+    async fn read(
         &mut self,
         topic: &str,
         starts: &SinkOffsets,
@@ -243,5 +230,90 @@ impl ConnectorPair {
             }
         }
         Ok(true)
+    }
+}
+
+impl ConnectorPair for DetachedPair {
+    fn redact(&self, message: &str) -> String {
+        self.sink.redact(&self.source.redact(message))
+    }
+
+    fn has_transforms(&self) -> bool {
+        [&self.source, &self.sink].iter().any(|it| !it.config().list("transforms").is_empty())
+    }
+
+    fn is_consumed(&self, topic: &str) -> bool {
+        matches!(&self.inputs, Inputs::Names(names) if names.iter().any(|name| name == topic))
+            || self.inputs.matches_pattern(topic)
+    }
+
+    fn is_paused(&self, topic: &str) -> bool {
+        let text = paused_text(topic);
+        self.sink_traces.iter().any(|trace| trace.contains(&text))
+    }
+
+    fn field_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.sink.pipeline.field_after(self.source.pipeline.field_after(name)?)
+    }
+
+    fn source_tables(&mut self) -> BoxFuture<'_, Result<Vec<CapturedTable>>> {
+        Box::pin(async move {
+            let tables =
+                self.source.capture()?.tables(self.source.config(), self.source.environment());
+            tables.await
+        })
+    }
+
+    fn source_offsets(&mut self) -> BoxFuture<'_, Result<SourceOffsets>> {
+        Box::pin(self.source.offsets())
+    }
+
+    fn read_tables<'a>(
+        &'a mut self,
+        tables: &'a [String],
+    ) -> BoxFuture<'a, Result<Box<dyn Reading>>> {
+        Box::pin(async move {
+            let source = &mut self.source;
+            let state = CaptureState {
+                offsets: source.offsets().await?,
+                connector: source.run.reporter.id.connector.clone(),
+                pins: self.pins.clone(),
+            };
+            let reading =
+                source.capture()?.read(source.config(), source.environment(), state, tables);
+            reading.await
+        })
+    }
+
+    fn deliver(&mut self, record: Record) -> BoxFuture<'_, Result<Option<SinkRecord>>> {
+        Box::pin(async move {
+            let outgoing = self.source.pipeline.outgoing(record, 0).await.map_err(failed)?;
+            let Some(Outgoing { topic, record, .. }) = outgoing else { return Ok(None) };
+            if !self.is_consumed(&topic) {
+                return Ok(None);
+            }
+            let ottla_client::Record { key, value, headers, timestamp_ms } = record;
+            let consumed = ConsumedRecord { offset: 0, timestamp_ms, key, value, headers };
+            self.receive(&Partition::new(topic, 0), &consumed).await
+        })
+    }
+
+    fn sink_offsets(&mut self) -> BoxFuture<'_, Result<SinkOffsets>> {
+        Box::pin(async move {
+            let committed = self.client.committed(&self.settings.group.group, None).await;
+            let committed = committed.map_err(|error| {
+                client_error(&error).context("cannot read the offsets of the sink's group")
+            })?;
+            Ok(committed.into_iter().map(|(it, committed)| (it, committed.offset)).collect())
+        })
+    }
+
+    fn read_topic<'a>(
+        &'a mut self,
+        topic: &'a str,
+        starts: &'a SinkOffsets,
+        visit: &'a mut (dyn FnMut(SinkRecord) -> Result<()> + Send),
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(self.read(topic, starts, visit))
     }
 }

@@ -47,10 +47,9 @@ use self::{
 pub(crate) use self::{
     check::{Checked, NamedKey, check},
     defaults::{changed_defaults, former_value, retained_defaults},
-    detached::{ConnectorPair, DetachedConnector},
+    detached::{DetachedConnector, DetachedPair},
     keys::{sink_definition, source_definition},
     metrics::TaskMetrics,
-    sink::paused_text,
     supervisor::TaskHandle,
 };
 use crate::api::{

@@ -14,13 +14,9 @@ use super::{
     sink::add_epochs,
     source::{offsets::OffsetStore, output::Writer},
 };
-use crate::{
-    api::{
-        ConnectorKind, Error, Prepared, RawConfig, Result, SourceConnector, SourceOffset,
-        SourceOffsets, SourcePartition, StoredConfig,
-    },
-    cdc::{Capture, forgotten_holds},
-    iceberg,
+use crate::api::{
+    Capture, ConnectorKind, Error, Prepared, RawConfig, Result, SourceConnector, SourceOffset,
+    SourceOffsets, SourcePartition, StoredConfig,
 };
 
 /// How long a change of a sink's offsets waits for the partitions' leaders.
@@ -111,8 +107,8 @@ impl Runtime {
     ) -> Result<Option<String>> {
         let prepared = self.prepare(connector, stored).await?;
         guarded(&prepared, async {
-            let is_exact = Capture::is_exact(self.kind(&prepared.config)?, &prepared.config);
-            Ok(is_exact.then(|| {
+            let capture = self.kind(&prepared.config)?.exact_capture(&prepared.config);
+            Ok(capture.map(|_| {
                 format!(
                     "the offsets were reset or altered, so the topics may lack changes, and copies of \
                      the tables may keep the rows that were deleted meanwhile. Resume the connector, \
@@ -135,8 +131,8 @@ impl Runtime {
         match self.parse(connector, prepared.config.clone())? {
             (ConnectorKind::Sink(sink), config) => {
                 let own = group(connector, prepared)?;
-                // The Iceberg sink takes over the offsets of Tabular's, which would override the change.
-                for group in iceberg::control_groups(config.raw()).iter().filter(|it| **it != own) {
+                // The offsets of such a group would override the change.
+                for group in sink.inherited_groups(config.raw()).iter().filter(|it| **it != own) {
                     remove_offsets(client, group, changes.as_ref()).await?;
                 }
                 let topics =
@@ -168,10 +164,10 @@ impl Runtime {
         store.read().await?;
         let changes =
             changes.unwrap_or_else(|| store.partitions().map(|it| (it.clone(), None)).collect());
-        if Capture::is_exact(self.kind(&prepared.config)?, &prepared.config) {
+        if let Some(capture) = self.kind(&prepared.config)?.exact_capture(&prepared.config) {
             // A reset is also the remedy for a malformed offset.
             let offsets = store.offsets().unwrap_or_default();
-            check_holds(connector, &prepared.config, &offsets, &changes)?;
+            check_holds(capture, connector, &prepared.config, &offsets, &changes)?;
         }
         store.alter(&changes, transaction.as_mut()).await
     }
@@ -179,6 +175,7 @@ impl Runtime {
 
 /// Rejects a change after which an exact capture would write into the copy of a held table.
 fn check_holds(
+    capture: &dyn Capture,
     connector: &str,
     config: &RawConfig,
     offsets: &SourceOffsets,
@@ -186,7 +183,8 @@ fn check_holds(
 ) -> Result<()> {
     let changed =
         changes.iter().filter_map(|(partition, next)| Some((offsets.get(partition)?, next)));
-    let held = changed.flat_map(|(offset, next)| forgotten_holds(config, offset, next.as_ref()));
+    let held =
+        changed.flat_map(|(offset, next)| capture.forgotten_holds(config, offset, next.as_ref()));
     let held = Vec::from_iter(held.map(|table| shell_word(&table)));
     if held.is_empty() {
         return Ok(());

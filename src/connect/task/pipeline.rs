@@ -20,10 +20,8 @@ use crate::{
     api::{
         ConfigDef, Converter, Data, Error, Header, Lossy, LossyModes, OnUnchanged, Origin, Part,
         Plugin, Predicate, RawConfig, Record, Report, Result, Route, SinkConnector, Transform,
-        Value, with_prefix,
+        Value, headers::exact_field, loss_rule, with_prefix,
     },
-    converter::loss_rule,
-    postgres::headers::exact_field,
     transform,
 };
 

@@ -400,7 +400,8 @@ impl SourceTask for ListReader {
                 return Err(Error::retriable("lost the connection with hunter2"));
             }
             self.next += 1;
-            let marker = marker(&value).map(|marker| marker.to_record(self.topic.as_str().into()));
+            let marker = marker(&value)
+                .map(|marker| Record::from_marker(&marker, self.topic.as_str().into()));
             let records = vec![marker.unwrap_or_else(|| record(&self.topic, &value))];
             let offsets = position(self.next);
             Ok(SourceBatch {
@@ -512,7 +513,7 @@ impl SinkTask for ListWriter {
                 self.unwritten.get_or_insert_default().push(SinkRecord { origin, record });
                 continue;
             }
-            let marker = Marker::from_record(&record);
+            let marker = record.marker();
             let marker = marker.map(|it| format!("{:?}:{}:{}", it.phase, it.id, record.topic));
             let is_same_topic = |other: &Origin| other.partition.topic == origin.partition.topic;
             let is_rejected =

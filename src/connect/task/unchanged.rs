@@ -6,12 +6,10 @@
 
 use std::sync::LazyLock;
 
-use crate::{
-    api::{Lossy, LossyModes, OnUnchanged, Record, Result, field_values},
-    postgres::{
-        headers::{SEND_UNCHANGED, missing_field},
-        placeholder::Placeholder,
-    },
+use crate::api::{
+    Lossy, LossyModes, OnUnchanged, Record, Result, field_values,
+    headers::{SEND_UNCHANGED, missing_field},
+    placeholder::Placeholder,
 };
 
 /// For the records without headers: those of Debezium, and those that a query has derived.
@@ -49,9 +47,9 @@ mod tests {
     use ottla_data::converter::json;
 
     use super::{OnUnchanged::*, *};
-    use crate::{
-        api::{Data, Error},
-        postgres::headers::{missing, unchanged},
+    use crate::api::{
+        Data, Error,
+        headers::{missing, unchanged},
     };
 
     #[test]

@@ -7,12 +7,9 @@ use super::{
     allow_overwrite, keys,
     row::{self, Row},
 };
-use crate::{
-    api::{
-        Config, ConfigDef, Data, Error, Field, Key, KeyType, LossyModes, Plugin, Record, Result,
-        Schema, SchemaCache, SchemaRef, Transform, Type, Value, logical,
-    },
-    postgres::headers,
+use crate::api::{
+    Config, ConfigDef, Data, Error, Field, Key, KeyType, LossyModes, Plugin, Record, Result,
+    Schema, SchemaCache, SchemaRef, Transform, Type, Value, headers, logical,
 };
 
 const PATTERN: &str = "cdc.target.pattern";

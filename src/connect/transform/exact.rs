@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use crate::{
-    api::{Data, Header, Lossy, LossyModes, Record, Result, Transform, Value},
-    postgres::headers::{exact_field, exact_name},
+use crate::api::{
+    Data, Header, Lossy, LossyModes, Record, Result, Transform, Value,
+    headers::{exact_field, exact_name},
 };
 
 /// What a header belongs to before a transform.

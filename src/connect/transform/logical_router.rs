@@ -5,12 +5,11 @@
 use std::sync::Arc;
 
 use super::{
-    is_envelope,
-    java_regex::JavaRegex,
-    keys,
+    is_envelope, keys,
     route::Rewriter,
     row::{self, Row},
 };
+use crate::api::java_regex::JavaRegex;
 use crate::api::{
     Adjustment, Config, ConfigDef, Error, Field, Key, KeyType, Plugin, Record, Report, Result,
     Route, Schema, SchemaCache, SchemaRef, Transform, Type, Value,

@@ -12,7 +12,6 @@ mod extract;
 mod flatten;
 mod headers;
 mod insert;
-pub(crate) mod java_regex;
 mod logical_router;
 mod mask;
 mod new_record_state;

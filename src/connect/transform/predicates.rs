@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::java_regex::JavaRegex;
+use crate::api::java_regex::JavaRegex;
 use crate::api::{ConfigDef, Error, Key, KeyType, Plugin, Predicate, Record};
 
 pub(super) const PLUGINS: [Plugin<dyn Predicate>; 3] = [

@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{
-    date_format::DateFormat,
-    java_regex::{JavaRegex, Replacement},
-    keys,
-};
+use super::{date_format::DateFormat, keys};
+use crate::api::java_regex::{JavaRegex, Replacement};
 use crate::api::{Config, ConfigDef, Error, Key, KeyType, Record, Result, Route, Transform};
 
 /// Rewrites the names that a regular expression matches as a whole.

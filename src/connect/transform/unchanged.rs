@@ -4,9 +4,9 @@
 //! stand-in. The header is `unchanged` only while the placeholder is inside a change event.
 
 use super::exact::{self, child, column, is_same};
-use crate::{
-    api::{Data, Header, Lossy, LossyModes, Record, Result, Transform, field_values},
-    postgres::headers::{self, unavailable_field},
+use crate::api::{
+    Data, Header, Lossy, LossyModes, Record, Result, Transform, field_values,
+    headers::{self, unavailable_field},
 };
 
 /// Where the field of a header is before a transform.

@@ -8,12 +8,11 @@ use super::{
     table::{Image, Table},
 };
 use crate::{
-    api::{Data, Error, Report, SchemaRef, Type, Value},
+    api::{Data, Error, Report, SchemaRef, Type, Value, headers},
     cdc::{
         envelope::{Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields},
         values::{named, optional, required},
     },
-    postgres::headers,
 };
 
 /// Where a change comes from: the varying fields of the source block.

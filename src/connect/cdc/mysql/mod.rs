@@ -12,7 +12,7 @@ mod gaps;
 mod incremental;
 mod pins;
 mod position;
-pub(super) mod reading;
+mod reading;
 mod repairs;
 mod roster;
 mod schema_changes;
@@ -36,8 +36,9 @@ use futures::future::BoxFuture;
 
 use super::{names, pins::PinSource, signal};
 use crate::api::{
-    ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector,
-    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
+    Capture, ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result,
+    SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
+    Validation,
 };
 
 /// Either class works with either server. The class decides the names in the records.
@@ -84,6 +85,10 @@ impl Connector for MySqlConnector {
 }
 
 impl SourceConnector for MySqlConnector {
+    fn capture(&self) -> Option<&dyn Capture> {
+        Some(self)
+    }
+
     /// As in Debezium, this covers streamed changes. An interrupted snapshot starts again.
     fn supports_exactly_once(&self, _config: &Config) -> bool {
         true

@@ -1,11 +1,13 @@
-//! MySQL's part of [`crate::cdc::reading`].
+//! MySQL's part of [`Capture`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
+    MySqlConnector,
     catalog::{self, Captured},
     envelope::Emitter,
     position::{Coordinates, Point, Position},
@@ -17,18 +19,66 @@ use super::{
     types::Catalog,
 };
 use crate::{
-    api::{Config, Environment, Error, Record, Report, Result, SourceOffsets},
+    api::{
+        Capture, CaptureState, CapturedTable, Config, Environment, Error, RawConfig, Reading,
+        Record, Report, Result, SourceOffset, SourceOffsets,
+    },
     cdc::{
         names,
         pins::{PinSource, WHOLE},
-        reading::{BATCH_TIMEOUT, CapturedTable, NO_KEY, Reading, partition},
+        reading::{BATCH_TIMEOUT, NO_KEY, partition},
         repair,
         signal::{Job, Queue},
     },
     mysql::quote_table,
 };
 
-pub(in crate::cdc) async fn tables(
+impl Capture for MySqlConnector {
+    fn tables<'a>(
+        &self,
+        config: &'a Config,
+        environment: &'a Environment,
+    ) -> BoxFuture<'a, Result<Vec<CapturedTable>>> {
+        Box::pin(tables(config, self.is_mariadb, environment))
+    }
+
+    fn is_snapshot_complete(&self, config: &Config, offsets: &SourceOffsets) -> Result<bool> {
+        Ok(position(&Settings::new(config, self.is_mariadb)?, offsets)?.is_some())
+    }
+
+    fn backlog<'a>(
+        &self,
+        config: &'a Config,
+        environment: &'a Environment,
+        offsets: &'a SourceOffsets,
+    ) -> BoxFuture<'a, Result<Option<u64>>> {
+        Box::pin(backlog(config, self.is_mariadb, environment, offsets))
+    }
+
+    fn read<'a>(
+        &self,
+        config: &'a Config,
+        environment: &'a Environment,
+        state: CaptureState,
+        tables: &'a [String],
+    ) -> BoxFuture<'a, Result<Box<dyn Reading>>> {
+        let CaptureState { connector, offsets, pins } = state;
+        let pins = PinSource { connector, store: Arc::new(Mutex::new(pins)) };
+        let is_mariadb = self.is_mariadb;
+        Box::pin(async move { open(config, is_mariadb, environment, &offsets, pins, tables).await })
+    }
+
+    fn forgotten_holds(
+        &self,
+        config: &RawConfig,
+        offset: &SourceOffset,
+        next: Option<&SourceOffset>,
+    ) -> Vec<String> {
+        repair::forgotten_holds(config, offset, next)
+    }
+}
+
+async fn tables(
     config: &Config,
     is_mariadb: bool,
     environment: &Environment,
@@ -76,15 +126,7 @@ fn position(settings: &Settings, offsets: &SourceOffsets) -> Result<Option<Posit
     Ok(Some(Position::from_offset(offset)?).filter(|it| !it.is_snapshot_pending && !is_behind))
 }
 
-pub(in crate::cdc) fn is_snapshot_complete(
-    config: &Config,
-    is_mariadb: bool,
-    offsets: &SourceOffsets,
-) -> Result<bool> {
-    Ok(position(&Settings::new(config, is_mariadb)?, offsets)?.is_some())
-}
-
-pub(in crate::cdc) async fn backlog(
+async fn backlog(
     config: &Config,
     is_mariadb: bool,
     environment: &Environment,
@@ -108,7 +150,7 @@ struct Rows {
     end: Option<Coordinates>,
 }
 
-pub(in crate::cdc) async fn open(
+async fn open(
     config: &Config,
     is_mariadb: bool,
     environment: &Environment,

@@ -13,14 +13,15 @@ use super::{
     table::{Mismatch, Row, Table},
 };
 use crate::{
-    api::{Data, Error, Field, Report, Schema, SchemaRef, Type, Value},
-    cdc::envelope::{
-        self, Channel, Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields,
-        transaction_field,
+    api::{Data, Error, Field, Report, Schema, SchemaRef, Type, Value, headers},
+    cdc::{
+        envelope::{
+            self, Channel, Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields,
+            transaction_field,
+        },
+        pins::PinnedTables,
+        values::{binary, binary_schema, named, optional, required},
     },
-    cdc::pins::PinnedTables,
-    cdc::values::{binary, binary_schema, named, optional, required},
-    postgres::headers,
 };
 
 static SOURCE: LazyLock<SchemaRef> = LazyLock::new(|| {

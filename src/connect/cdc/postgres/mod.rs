@@ -18,7 +18,7 @@ mod numbers;
 mod pgoutput;
 mod pins;
 mod position;
-pub(super) mod reading;
+mod reading;
 #[cfg(test)]
 mod servers;
 mod settings;
@@ -39,8 +39,9 @@ use futures::future::BoxFuture;
 
 use super::{MAX_BATCH_BYTES, names, pins::PinSource};
 use crate::api::{
-    ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector,
-    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
+    Capture, ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result,
+    SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
+    Validation,
 };
 
 pub(super) struct PostgresConnector;
@@ -82,6 +83,10 @@ impl Connector for PostgresConnector {
 }
 
 impl SourceConnector for PostgresConnector {
+    fn capture(&self) -> Option<&dyn Capture> {
+        Some(self)
+    }
+
     /// As in Debezium, this covers streamed changes. An interrupted snapshot starts again.
     fn supports_exactly_once(&self, _config: &Config) -> bool {
         true

@@ -1,11 +1,13 @@
-//! PostgreSQL's part of [`crate::cdc::reading`].
+//! PostgreSQL's part of [`Capture`].
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
+    PostgresConnector,
     catalog::{self, Captured, json_list, parse, with_used_types},
     connection::{Connection, Mode},
     envelope::Emitter,
@@ -19,10 +21,58 @@ use super::{
     watch,
 };
 use crate::{
-    api::{Config, Environment, Error, Record, Report, Result, SourceOffsets},
-    cdc::reading::{BATCH_TIMEOUT, CapturedTable, NO_KEY, Reading, partition},
+    api::{
+        Capture, CaptureState, CapturedTable, Config, Environment, Error, RawConfig, Reading,
+        Record, Report, Result, SourceOffset, SourceOffsets,
+    },
+    cdc::reading::{BATCH_TIMEOUT, NO_KEY, partition},
     cdc::{pins::PinSource, repair},
+    postgres::{self, classify},
 };
+
+impl Capture for PostgresConnector {
+    fn tables<'a>(
+        &self,
+        config: &'a Config,
+        environment: &'a Environment,
+    ) -> BoxFuture<'a, Result<Vec<CapturedTable>>> {
+        Box::pin(tables(config, environment))
+    }
+
+    fn is_snapshot_complete(&self, config: &Config, offsets: &SourceOffsets) -> Result<bool> {
+        Ok(position(&Settings::new(config)?, offsets)?.is_some())
+    }
+
+    fn backlog<'a>(
+        &self,
+        config: &'a Config,
+        environment: &'a Environment,
+        _offsets: &'a SourceOffsets,
+    ) -> BoxFuture<'a, Result<Option<u64>>> {
+        Box::pin(slot_backlog(config, environment))
+    }
+
+    fn read<'a>(
+        &self,
+        config: &'a Config,
+        environment: &'a Environment,
+        state: CaptureState,
+        tables: &'a [String],
+    ) -> BoxFuture<'a, Result<Box<dyn Reading>>> {
+        let CaptureState { connector, offsets, pins } = state;
+        let pins = PinSource { connector, store: Arc::new(Mutex::new(pins)) };
+        Box::pin(async move { open(config, environment, &offsets, pins, tables).await })
+    }
+
+    fn forgotten_holds(
+        &self,
+        config: &RawConfig,
+        offset: &SourceOffset,
+        next: Option<&SourceOffset>,
+    ) -> Vec<String> {
+        repair::forgotten_holds(config, offset, next)
+    }
+}
 
 async fn emitted(connection: &mut Connection, settings: &Settings) -> Result<Vec<Captured>> {
     let mut tables = catalog::without_duplicates(catalog::captured(connection, settings).await?);
@@ -44,10 +94,7 @@ async fn reference_columns(connection: &mut Connection, oid: u32) -> Result<Vec<
     json_list(&names)
 }
 
-pub(in crate::cdc) async fn tables(
-    config: &Config,
-    environment: &Environment,
-) -> Result<Vec<CapturedTable>> {
+async fn tables(config: &Config, environment: &Environment) -> Result<Vec<CapturedTable>> {
     let settings = &Settings::new(config)?;
     let mut connection = Connection::open(settings, &environment.sandbox, Mode::Sql).await?;
     let mut tables = Vec::new();
@@ -147,11 +194,17 @@ fn position(settings: &Settings, offsets: &SourceOffsets) -> Result<Option<Posit
     Ok(Some(Position::from_offset(offset)?).filter(|it| !it.is_snapshot_pending && !is_behind))
 }
 
-pub(in crate::cdc) fn is_snapshot_complete(
-    config: &Config,
-    offsets: &SourceOffsets,
-) -> Result<bool> {
-    Ok(position(&Settings::new(config)?, offsets)?.is_some())
+/// A connector confirms its slot up to its committed offset.
+async fn slot_backlog(config: &Config, environment: &Environment) -> Result<Option<u64>> {
+    let settings = postgres::Settings::of_capture(config)?;
+    let client = postgres::connect(&settings, &environment.sandbox).await?;
+    let sql = "SELECT pg_catalog.pg_wal_lsn_diff(
+                   CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn()
+                        ELSE pg_catalog.pg_current_wal_lsn() END, confirmed_flush_lsn)::int8
+               FROM pg_catalog.pg_replication_slots WHERE slot_name = $1";
+    let slot = config.text("slot.name");
+    let row = client.query_opt(sql, &[&slot]).await.map_err(|error| classify(&error))?;
+    Ok(row.and_then(|it| it.get::<_, Option<i64>>(0)).map(|bytes| bytes.max(0).unsigned_abs()))
 }
 
 struct Rows {
@@ -162,7 +215,7 @@ struct Rows {
     end: Lsn,
 }
 
-pub(in crate::cdc) async fn open(
+async fn open(
     config: &Config,
     environment: &Environment,
     offsets: &SourceOffsets,

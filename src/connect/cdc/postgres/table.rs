@@ -10,9 +10,9 @@ use super::{
     types::{self, Codec, PgTypes},
 };
 use crate::{
-    api::{Data, Error, Field, Header, Report, Result, SchemaRef, Value},
+    api::{Data, Error, Field, Header, Report, Result, SchemaRef, Value, headers},
     cdc::{pins::hidden_key, settings::AllowedLosses},
-    postgres::{headers, quote_table},
+    postgres::quote_table,
 };
 
 /// Starts the key of a problem that both the stream and the checks of the catalog find.

@@ -598,7 +598,7 @@ impl Repairs {
 impl Attempt {
     fn marker(&self, phase: Phase) -> Record {
         let marker = Marker { id: self.id, phase, table: self.table.clone(), partitions: 0 };
-        marker.to_record(self.topic.clone())
+        Record::from_marker(&marker, self.topic.clone())
     }
 
     /// The pause that limits the share of time in which the database serves this table's snapshots.

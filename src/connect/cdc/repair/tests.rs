@@ -55,7 +55,7 @@ fn repair(repairs: &mut Repairs, table: &str) -> Vec<Marker> {
     repairs.start();
     let markers = repairs.wrap(Vec::new(), Ok(true));
     assert!(repairs.drain(1).is_empty());
-    markers.iter().filter_map(Marker::from_record).collect()
+    markers.iter().filter_map(Record::marker).collect()
 }
 
 #[derive(Clone, Copy)]
@@ -101,7 +101,7 @@ struct Replica {
 impl Replica {
     /// Returns whether the record keeps the protocol, and has no row of a table that must be held.
     fn apply(&mut self, record: &Record) -> bool {
-        match Marker::from_record(record) {
+        match record.marker() {
             Some(Marker { id, phase: Phase::Begin, .. }) => {
                 self.staged = Some((id, Rows::new()));
                 std::mem::replace(&mut self.last_id, id) < id

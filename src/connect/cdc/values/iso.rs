@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::postgres::calendar::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days};
+use crate::api::calendar::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days};
 
 /// Appends a number below 100. This is several times faster than `write!`.
 fn push_pair(text: &mut String, number: i64) {

@@ -9,21 +9,19 @@
 mod pass;
 mod tally;
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use indexmap::IndexMap;
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use self::{
     pass::Pass,
     tally::{Focus, Kind},
 };
-pub(crate) use super::sink::SinkTables;
-use crate::{
-    api::{Data, Error, Result, SinkRecord},
-    cdc::{Capture, CapturedTable, Reading},
-    task::{ConnectorPair, paused_text},
+use super::sink::Tables;
+use crate::api::{
+    CapturedTable, ComparisonOptions, ComparisonRequest, ConnectorPair, Data, Error, Progress,
+    Result, SinkRecord,
 };
 
 /// How long a pass waits for the capture. Equal tables need no wait, so the first one is brief. The
@@ -31,37 +29,6 @@ use crate::{
 const WAITS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(90), Duration::from_secs(90)];
 const MAX_LISTED_KEYS: usize = 1000;
-
-/// The body of a request.
-#[derive(Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Options {
-    pub(crate) source: Option<String>,
-    /// Names in the database or in Iceberg. Empty for all tables.
-    tables: Vec<String>,
-    ignored_columns: Vec<String>,
-    max_keys: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self { source: None, tables: Vec::new(), ignored_columns: Vec::new(), max_keys: 20 }
-    }
-}
-
-/// The table that is being read, and the rows that were read of all tables.
-#[derive(Clone, Default)]
-pub(crate) struct Progress(Arc<Mutex<(String, u64)>>);
-
-impl Progress {
-    pub(crate) fn read(&self) -> (String, u64) {
-        self.0.lock().clone()
-    }
-
-    fn add(&self, rows: usize) {
-        self.0.lock().1 += rows as u64;
-    }
-}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -85,7 +52,7 @@ struct Difference {
 }
 
 #[derive(Default, Serialize)]
-pub(crate) struct TableResult {
+pub(super) struct TableResult {
     sources: Vec<String>,
     iceberg_table: Option<String>,
     result: Verdict,
@@ -106,32 +73,33 @@ struct Source {
     targets: Vec<String>,
 }
 
-pub(crate) struct Comparison {
-    pub(crate) pair: ConnectorPair,
-    pub(crate) capture: Capture,
-    pub(crate) sink_tables: SinkTables,
-    pub(crate) options: Options,
-    /// Whether each connector is paused or stopped, or has failed.
-    pub(crate) is_source_halted: bool,
-    pub(crate) is_sink_halted: bool,
-    /// Of the sink's tasks.
-    pub(crate) sink_traces: Vec<String>,
-    pub(crate) progress: Progress,
+struct Comparison {
+    pair: Box<dyn ConnectorPair>,
+    sink_tables: Tables,
+    options: ComparisonOptions,
+    is_source_halted: bool,
+    is_sink_halted: bool,
+    progress: Progress,
+}
+
+/// No text in the result has a secret of either connector.
+pub(super) async fn run(
+    sink_tables: Tables,
+    request: ComparisonRequest,
+) -> Result<Vec<TableResult>, String> {
+    let ComparisonRequest { pair, options, is_source_halted, is_sink_halted, progress } = request;
+    let mut comparison =
+        Comparison { pair, sink_tables, options, is_source_halted, is_sink_halted, progress };
+    let results = comparison.compare_all().await;
+    let redact = |text: &str| comparison.pair.redact(text);
+    let mut results = results.map_err(|error| redact(&error.to_string()))?;
+    results.iter_mut().flat_map(|it| &mut it.notes).for_each(|note| *note = redact(note));
+    Ok(results)
 }
 
 impl Comparison {
-    /// No text in the result has a secret of either connector.
-    pub(crate) async fn run(mut self) -> Result<Vec<TableResult>, String> {
-        let results = self.compare_all().await;
-        let redact = |text: &str| self.pair.sink.redact(&self.pair.source.redact(text));
-        let mut results = results.map_err(|error| redact(&error.to_string()))?;
-        results.iter_mut().flat_map(|it| &mut it.notes).for_each(|note| *note = redact(note));
-        Ok(results)
-    }
-
     async fn compare_all(&mut self) -> Result<Vec<TableResult>> {
-        let source = &self.pair.source;
-        let tables = self.capture.tables(source.config(), source.environment()).await?;
+        let tables = self.pair.source_tables().await?;
         let listed = self.sink_tables.listed().into_iter().map(|name| (name, Vec::new()));
         let (mut groups, mut unmatched) =
             (IndexMap::<_, Vec<Source>>::from_iter(listed), Vec::new());
@@ -173,7 +141,7 @@ impl Comparison {
         results.retain(|it| wanted.is_empty() || wanted.iter().any(|name| has(it, name)));
         for result in &mut results {
             let Some(name) = result.iceberg_table.clone() else { continue };
-            self.progress.0.lock().0.clone_from(&name);
+            self.progress.start_table(&name);
             if let Err(error) = Box::pin(self.compare(&name, &groups[&name], result)).await {
                 result.notes.push(error.to_string());
             }
@@ -181,16 +149,10 @@ impl Comparison {
         Ok(results)
     }
 
-    async fn read(&mut self, tables: &[String]) -> Result<Box<dyn Reading>> {
-        let offsets = self.pair.source.offsets().await?;
-        let source = &self.pair.source;
-        self.capture.read(source.config(), source.environment(), &offsets, tables).await
-    }
-
     /// `None` if the tables have no rows, and otherwise the first record of their first batch that
     /// the sink would receive.
     async fn sample(&mut self, tables: &[String]) -> Result<Option<Option<SinkRecord>>> {
-        let mut reading = self.read(tables).await?;
+        let mut reading = self.pair.read_tables(tables).await?;
         let records = loop {
             match reading.next().await? {
                 (records, _) if !records.is_empty() => break records,
@@ -267,11 +229,6 @@ impl Comparison {
         Ok(())
     }
 
-    fn is_paused(&self, source: &Source) -> bool {
-        let text = paused_text(&source.topic);
-        self.sink_traces.iter().any(|trace| trace.contains(&text))
-    }
-
     fn decide(&self, mut pass: Pass, sources: &[Source], result: &mut TableResult) -> Result<()> {
         (result.compared, result.in_flight) = (pass.tally.compared, pass.in_flight);
         result.notes = std::mem::take(&mut pass.notes);
@@ -289,7 +246,7 @@ impl Comparison {
             _ if self.is_sink_halted => {
                 return Err(Error::fatal("the other rows are equal, but the sink is not running"));
             }
-            _ if sources.iter().any(|source| self.is_paused(source)) => {
+            _ if sources.iter().any(|source| self.pair.is_paused(&source.topic)) => {
                 return Err(Error::fatal(
                     "the other rows are equal, but the sink has paused the topic; check its status",
                 ));

@@ -23,8 +23,7 @@ use super::{
     tally::{Focus, KEY_BYTES, Side, Tally},
 };
 use crate::{
-    api::{Error, Result, SinkOffsets, SinkRecord},
-    cdc::Reading,
+    api::{Error, Reading, Result, SinkOffsets, SinkRecord},
     iceberg::{
         rows::{Key, Leaf, Listing, Reader, cells, head},
         sink::{Converted, Mirrored},
@@ -71,13 +70,13 @@ impl Pass {
         focus: Focus,
         wait: Duration,
     ) -> Result<Option<Self>> {
-        let starts = comparison.pair.committed().await?;
+        let starts = comparison.pair.sink_offsets().await?;
         let Some(table) = comparison.sink_tables.load(name).await? else { return Ok(None) };
         let names = Vec::from_iter(sources.iter().map(|it| it.table.name.clone()));
-        let mut reading = comparison.read(&names).await?;
+        let mut reading = comparison.pair.read_tables(&names).await?;
         let deadline = Instant::now() + wait;
         let is_captured = loop {
-            let offsets = comparison.pair.source.offsets().await?;
+            let offsets = comparison.pair.source_offsets().await?;
             let is_captured = reading.is_captured(&offsets)?;
             if is_captured || Instant::now() >= deadline {
                 break is_captured;
@@ -203,7 +202,7 @@ impl Scan {
         };
         let mut all_exist = true;
         for topic in BTreeSet::from_iter(sources.iter().map(|it| &it.topic)) {
-            all_exist &= pair.read(topic, starts, &mut visit).await?;
+            all_exist &= pair.read_topic(topic, starts, &mut visit).await?;
         }
         // A record in flight may have a column that the source has dropped since.
         self.table.is_filled.fill(false);

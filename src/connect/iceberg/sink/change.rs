@@ -1,12 +1,10 @@
 //! What a record does to a mirror: it is a row, a delete or a truncate. No I/O.
 
 use super::{envelope::Typed, keys};
-use crate::{
-    api::{Config, Data, Error, Problem, Record, Result, Schema, Value},
-    postgres::{
-        headers::{SNAPSHOT_PENDING, TRUNCATE, is_merged, unavailable_field},
-        placeholder::Placeholder,
-    },
+use crate::api::{
+    Config, Data, Error, Problem, Record, Result, Schema, Value,
+    headers::{SNAPSHOT_PENDING_HEADER, TRUNCATE_HEADER, is_merged, unavailable_field},
+    placeholder::Placeholder,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,7 +144,7 @@ impl Changes {
                 .filter_map(unavailable_field)
                 .map(Into::into)
                 .collect(),
-            awaits_snapshot: record.headers.iter().any(|it| &*it.name == SNAPSHOT_PENDING),
+            awaits_snapshot: record.headers.iter().any(|it| &*it.name == SNAPSHOT_PENDING_HEADER),
         }))
     }
 
@@ -162,7 +160,7 @@ impl Changes {
 
     fn operation_of_row(&self, row: Typed<'_>, record: &Record) -> Operation {
         // A truncate has no key, so it cannot be stored as a row, even if deletes are.
-        if record.headers.iter().any(|it| &*it.name == TRUNCATE)
+        if record.headers.iter().any(|it| &*it.name == TRUNCATE_HEADER)
             || record.key.value.is_null() && is_truncate_event(row)
         {
             return Operation::Truncate;

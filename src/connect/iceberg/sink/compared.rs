@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::BoxFuture;
 use serde_json::{Value as Json, json};
 
 use super::{
-    IcebergSink,
     change::Operation,
     keyed::Keyed,
     keys,
@@ -15,10 +15,11 @@ use super::{
     task::{in_table, route},
 };
 use crate::{
-    api::{Config, Connector as _, ConnectorKind, Data, Environment, Error, Result, SinkRecord},
+    api::{ComparisonRequest, Config, Data, Environment, Error, Result, SinkRecord, SinkTables},
     iceberg::{
         catalog::{Catalog, Table, TableName},
         commit::TableWriter,
+        compare,
         rows::{Key, Leaf},
         spec::{MAIN, Snapshot},
     },
@@ -27,22 +28,32 @@ use crate::{
 const MAX_LACKING: usize = 100;
 
 /// An Iceberg sink's catalog, and the settings that route records to its tables.
-pub(crate) struct SinkTables {
+pub(crate) struct Tables {
     settings: Settings,
     catalog: Catalog,
     /// The columns that describe a row's last record, which a snapshot does not repeat.
     pub(in crate::iceberg) record_columns: Vec<String>,
 }
 
-impl SinkTables {
-    pub(crate) fn open(
-        kind: &ConnectorKind,
-        config: &Config,
-        environment: &Environment,
-    ) -> Result<Self> {
-        if kind.connector().classes() != IcebergSink.classes() {
-            return Err(Error::fatal("the connector is not an Iceberg sink"));
-        }
+impl SinkTables for Tables {
+    fn is_mirror(&self) -> bool {
+        self.settings.changes.is_some()
+    }
+
+    fn describe<'a>(&'a self, connector: &'a str) -> BoxFuture<'a, Result<Json>> {
+        Box::pin(self.describe_listed(connector))
+    }
+
+    fn compare(
+        self: Box<Self>,
+        request: ComparisonRequest,
+    ) -> BoxFuture<'static, Result<Json, String>> {
+        Box::pin(async move { compare::run(*self, request).await.map(|tables| json!(tables)) })
+    }
+}
+
+impl Tables {
+    pub(super) fn open(config: &Config, environment: &Environment) -> Result<Self> {
         let (settings, catalog) =
             super::open(config, environment).map_err(|it| Error::fatal(it.message))?;
         let keys = [
@@ -57,17 +68,11 @@ impl SinkTables {
         Ok(Self { settings, catalog, record_columns: names.map(str::to_owned).collect() })
     }
 
-    pub(crate) fn is_mirror(&self) -> bool {
-        self.settings.changes.is_some()
-    }
-
     pub(in crate::iceberg) fn listed(&self) -> Vec<String> {
         self.settings.tables.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// The name of each listed table, whether it exists, the rows in its data files, the topics that
-    /// `connector` has written to it, and the columns of those rows.
-    pub(crate) async fn describe(&self, connector: &str) -> Result<Json> {
+    async fn describe_listed(&self, connector: &str) -> Result<Json> {
         let mut tables = Vec::new();
         for name in self.listed() {
             let table = self.load(&name).await.map_err(in_table(&name))?;
@@ -192,7 +197,7 @@ impl Mirrored {
     /// [`Error::Data`] means that not even the record's key fits the table.
     pub(in crate::iceberg) fn convert(
         &mut self,
-        sink_tables: &SinkTables,
+        sink_tables: &Tables,
         record: SinkRecord,
         is_from_topic: bool,
     ) -> Result<Converted> {

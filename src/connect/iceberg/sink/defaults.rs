@@ -2,7 +2,10 @@
 
 use serde_json::Value as Json;
 
-use crate::{api::Value, iceberg::spec::Type, postgres::placeholder::from_hex};
+use crate::{
+    api::{Value, placeholder::from_hex},
+    iceberg::spec::Type,
+};
 
 /// The default as a record without a schema would have it. `None` if it is malformed.
 pub(super) fn parse(json: &Json, kind: &Type) -> Option<Value> {

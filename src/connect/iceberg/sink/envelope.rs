@@ -11,15 +11,12 @@ use super::{
     evolve::Rules,
     inexact, keys, values,
 };
-use crate::{
-    api::{
-        Config, Data, Error, Field, Header, Lossy, Problem, Result, Schema, SchemaRef, SinkRecord,
-        Type, Value, logical,
-    },
-    postgres::{
-        headers::{SEND_UNCHANGED, TRUNCATE},
-        placeholder::Placeholder,
-    },
+use crate::api::{
+    Config, Data, Error, Field, Header, Lossy, Problem, Result, Schema, SchemaRef, SinkRecord,
+    Type, Value,
+    headers::{SEND_UNCHANGED, TRUNCATE_HEADER},
+    logical,
+    placeholder::Placeholder,
 };
 
 /// A value, and its schema if it has one.
@@ -232,7 +229,7 @@ impl Envelope {
             return Ok(Input { change, ..Input::default() });
         }
         let inexact = inexact::restore(&mut record, rules);
-        let has_truncate_header = record.headers.iter().any(|it| &*it.name == TRUNCATE);
+        let has_truncate_header = record.headers.iter().any(|it| &*it.name == TRUNCATE_HEADER);
         let is_whole = self.0.first().is_some_and(|it| it.content == Content::Value);
         if !is_whole && !Typed::of(&record.value).has_fields() {
             return Err(Error::data(format!(

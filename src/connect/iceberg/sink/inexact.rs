@@ -4,9 +4,9 @@ use super::{
     envelope::Typed,
     evolve::{self, Rules},
 };
-use crate::{
-    api::{Data, Lossy, Record, Schema, Value},
-    postgres::headers::{exact_field, exact_value},
+use crate::api::{
+    Data, Lossy, Record, Schema, Value,
+    headers::{exact_field, exact_value},
 };
 
 const BITS: &str = "io.debezium.data.Bits";

@@ -20,7 +20,7 @@ mod mirror;
 mod retired;
 mod settings;
 mod suspects;
-pub(super) mod tabular;
+mod tabular;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -36,8 +36,7 @@ use futures::future::BoxFuture;
 use ottla_client::Partition;
 use ottla_core::base::TopicId;
 
-pub(crate) use self::compared::SinkTables;
-pub(super) use self::compared::{Converted, Mirrored};
+pub(super) use self::compared::{Converted, Mirrored, Tables};
 use self::{
     envelope::Typed,
     settings::Settings,
@@ -50,8 +49,8 @@ use super::{
 };
 use crate::api::{
     ChangedDefault, Config, ConfigDef, Connector, Environment, Error, History, OnRepair,
-    OnUnchanged, Problem, RawConfig, Result, SinkConnector, SinkTask, TaskContext, Validation,
-    with_prefix,
+    OnUnchanged, Problem, RawConfig, Result, SinkConnector, SinkTables, SinkTask, TaskContext,
+    Validation, with_prefix,
 };
 
 pub(super) struct IcebergSink;
@@ -253,6 +252,18 @@ impl SinkConnector for IcebergSink {
 
     fn isolates_topics(&self, config: &Config) -> bool {
         settings(config).is_some_and(|settings| settings.isolates_topics())
+    }
+
+    fn tables(
+        &self,
+        config: &Config,
+        environment: &Environment,
+    ) -> Option<Result<Box<dyn SinkTables>>> {
+        Some(Tables::open(config, environment).map(|tables| Box::new(tables) as _))
+    }
+
+    fn inherited_groups(&self, config: &RawConfig) -> Vec<String> {
+        tabular::control_groups(config)
     }
 
     fn alter_offsets<'a>(

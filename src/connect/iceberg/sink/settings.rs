@@ -15,13 +15,15 @@ use super::{
     layout::Layout,
 };
 use crate::{
-    api::{Config, Error, Lossy, LossyModes, Problem, RawConfig, SinkRecord, with_prefix},
+    api::{
+        Config, Error, Lossy, LossyModes, Problem, RawConfig, SinkRecord, java_regex::JavaRegex,
+        with_prefix,
+    },
     iceberg::{
         catalog::TableName,
         rows::{Formats, WriteOptions},
         spec::{NAME_MAPPING, TableMetadata},
     },
-    transform::java_regex::JavaRegex,
 };
 
 const ISOLATION: &str = "consumer.override.isolation.level";

@@ -94,7 +94,7 @@ pub(super) fn warnings(config: &Config) -> Vec<Problem> {
 /// The groups in which Tabular's sink may have kept its offsets. The first one with offsets counts.
 ///
 /// Releases from 0.5.0 on ignore the key's former name, which configs for them often still have.
-pub(crate) fn control_groups(config: &RawConfig) -> Vec<String> {
+pub(super) fn control_groups(config: &RawConfig) -> Vec<String> {
     let get = |key: &str| config.get(key).map(|value| value.trim().to_owned());
     let default = format!("cg-control-{}", get("name").unwrap_or_default());
     let groups = get(GROUP).map_or([Some(default), get(FORMER_GROUP)], |group| [Some(group), None]);

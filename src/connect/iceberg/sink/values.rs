@@ -12,12 +12,15 @@ use ottla_data::{api::LOGICAL_TYPE, converter::json};
 
 use super::{envelope::Typed, evolve::Rules};
 use crate::{
-    api::{Error, Lossy, Result, Schema, Value, logical},
+    api::{
+        Error, Lossy, Result, Schema, Value,
+        calendar::{INFINITY, NEGATIVE_INFINITY, days_from_civil},
+        logical,
+    },
     iceberg::{
         rows::signed,
         spec::{Literal, Type},
     },
-    postgres::calendar::{INFINITY, NEGATIVE_INFINITY, days_from_civil},
 };
 
 const VARIABLE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";

@@ -9,9 +9,11 @@ use super::{
     values::{self, Logical, Unit},
 };
 use crate::{
-    api::{Data, Error, Origin, Record, Result, Schema, SinkRecord, Type, Value},
+    api::{
+        Data, Error, Origin, Record, Result, Schema, SinkRecord, Type, Value,
+        headers::{SNAPSHOT_PENDING_HEADER, exact_value, is_merged, unavailable_field},
+    },
     jdbc::time::MICROS_PER_DAY,
-    postgres::headers::{SNAPSHOT_PENDING, exact_value, is_merged, unavailable_field},
 };
 
 /// PostgreSQL's limit for a table.
@@ -264,7 +266,7 @@ fn snapshot_mark(record: &Record) -> Option<&str> {
 
 /// Whether the record belongs to a snapshot of whole tables, or precedes one.
 pub(super) fn awaits_snapshot(record: &Record) -> bool {
-    record.headers.iter().any(|header| &*header.name == SNAPSHOT_PENDING)
+    record.headers.iter().any(|header| &*header.name == SNAPSHOT_PENDING_HEADER)
         || snapshot_mark(record).is_some_and(|mark| !["false", "incremental"].contains(&mark))
 }
 

@@ -13,6 +13,7 @@ use crate::{
         Config, ConfigDef, Importance, Key,
         KeyType::{self, Boolean, Int, List},
         LossyModes, Problem,
+        placeholder::Placeholder,
     },
     jdbc::{
         DEFAULT_PROGRESS_TABLE,
@@ -20,7 +21,6 @@ use crate::{
         session::Dialect,
         time,
     },
-    postgres::placeholder::Placeholder,
 };
 
 const PLACEHOLDER: &str = "unavailable.value.placeholder";

@@ -11,9 +11,8 @@ use super::{
     values::{self, RowFormat},
 };
 use crate::{
-    api::{Error, Lossy, Result, Value},
+    api::{Error, Lossy, Result, Value, headers::SEND_UNCHANGED},
     jdbc::session::Dialect,
-    postgres::headers::SEND_UNCHANGED,
 };
 
 /// What determines a statement's text. Columns are indexes into one description of the table.

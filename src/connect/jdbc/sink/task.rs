@@ -163,13 +163,13 @@ impl Task {
                 Ok(Written { failures: vec![(0, not_data(error))], count, is_incomplete: false })
             }
         };
-        if let Some(marker) = Marker::from_record(&records[0].record) {
+        if let Some(marker) = records[0].record.marker() {
             let result = repairs.handle_marker(destination, &marker, &records[0]).await;
             return written(1, result.map(|()| Failures::new()));
         }
         let (route, source) = repairs.route(&records[0], &destination.options);
         let is_alike = |other: &&SinkRecord| {
-            Marker::from_record(&other.record).is_none()
+            other.record.marker().is_none()
                 && repairs.route(other, &destination.options) == (route, source)
                 && (route == Route::Copy
                     || other.origin.partition.topic == records[0].origin.partition.topic)
@@ -241,7 +241,7 @@ impl Task {
         let table = Source::of(record).map(|source| source.name());
         let message = match table.filter(|_| options.replaces_rows()) {
             // Another repair would usually fail in the same way.
-            _ if Marker::from_record(record).is_some() => {
+            _ if record.marker().is_some() => {
                 format!("a repair waits until you remove its obstacle: {failure}")
             }
             Some(table) => format!(

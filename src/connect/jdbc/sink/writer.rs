@@ -25,12 +25,11 @@ use super::{
     writers::Noted,
 };
 use crate::{
-    api::{Error, Lossy, Origin, Result, SinkOffsets, SinkRecord},
+    api::{Error, Lossy, Origin, Result, SinkOffsets, SinkRecord, headers::SEND_UNCHANGED},
     jdbc::{
         connection::within,
         session::{Cause, Dialect, Fault, Session},
     },
-    postgres::headers::SEND_UNCHANGED,
 };
 
 /// The limit for one transaction, or for taking locks.

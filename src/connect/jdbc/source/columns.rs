@@ -5,9 +5,12 @@ use tokio_postgres::types::Type as SqlType;
 
 use super::options::{GRANULARITY, Options};
 use crate::{
-    api::{Error, Lossy, Result, Schema, Type, Value, logical},
+    api::{
+        Error, Lossy, Result, Schema, Type, Value,
+        calendar::{civil_from_days, days_from_civil},
+        logical,
+    },
     jdbc::{number, session::Dialect, time},
-    postgres::calendar::{civil_from_days, days_from_civil},
 };
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts from the catalog")]

@@ -39,12 +39,9 @@ use super::{
     pipeline::{Failure, Outgoing, Pipeline, SKIPPED_RECORD, Stage, with_advice},
     supervisor::{Exit, Run, Spawned},
 };
-use crate::{
-    api::{
-        BadRecord, Error, Marker, OutputTopics, Result, SourceBatch, SourceConnector,
-        SourceOffsets, SourceTask, TaskContext, TaskId,
-    },
-    cdc::Capture,
+use crate::api::{
+    BadRecord, Error, Marker, OutputTopics, Result, SourceBatch, SourceConnector, SourceOffsets,
+    SourceTask, TaskContext, TaskId,
 };
 
 /// The serialized records that may wait for the writer. One larger batch may wait alone.
@@ -140,7 +137,7 @@ async fn connect(
     let (losses, report) = (run.reporter.store.clone(), pipeline.report.clone());
     let brackets = Brackets::new(&id.connector, report.clone());
     let mut outputs = Outputs::load(client.clone(), losses, report, !offsets.is_empty()).await?;
-    if Capture::is_exact(run.runtime.kind(run.config.raw())?, run.config.raw()) {
+    if run.runtime.kind(run.config.raw())?.exact_capture(run.config.raw()).is_some() {
         let deleted = outputs.share(shared.clone()).await?;
         Box::pin(repairs::find_tables(run, pipeline, deleted, shared)).await?;
     }
@@ -224,7 +221,7 @@ async fn convert(
             let (mut records, mut bytes) = (Vec::with_capacity(polled.len()), 0);
             for mut record in polled {
                 let topic = Arc::clone(&record.topic);
-                if let Some(marker) = Marker::from_record(&record) {
+                if let Some(marker) = record.marker() {
                     let routed = router.route(&run, &mut pipeline, topic, marker).await?;
                     records.extend(routed.map(Item::Marker));
                     continue;

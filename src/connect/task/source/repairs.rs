@@ -15,9 +15,9 @@ use ottla_core::base::shell_word;
 use tokio::time::timeout;
 
 use crate::{
-    api::{Error, Marker, OutputTopics, Phase, Record, Report, Result, Route},
-    cdc::{Capture, CapturedTable},
-    postgres::headers,
+    api::{
+        CapturedTable, Error, Marker, OutputTopics, Phase, Record, Report, Result, Route, headers,
+    },
     task::{keys, pipeline::Pipeline, supervisor::Run},
 };
 
@@ -144,7 +144,7 @@ fn topics_of(tables: &[CapturedTable]) -> Vec<Arc<str>> {
 }
 
 async fn captured_tables(run: &Run) -> Result<Vec<CapturedTable>> {
-    let Some(capture) = Capture::of(run.runtime.kind(run.config.raw())?) else {
+    let Some(capture) = run.runtime.kind(run.config.raw())?.capture() else {
         return Ok(Vec::new());
     };
     let tables = timeout(LIST_TIMEOUT, capture.tables(&run.config, &run.runtime.0.environment));

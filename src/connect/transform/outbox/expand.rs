@@ -7,12 +7,9 @@ use std::{mem, sync::Arc};
 use indexmap::IndexMap;
 use ottla_data::converter::json;
 
-use crate::{
-    api::{
-        Adjustment, ChangedDefault, Config, Field, Lossy, LossyModes, RawConfig, Report, Result,
-        Schema, SchemaRef, Type, Value, is_retained,
-    },
-    converter::loss_rule,
+use crate::api::{
+    Adjustment, ChangedDefault, Config, Field, Lossy, LossyModes, RawConfig, Report, Result,
+    Schema, SchemaRef, Type, Value, is_retained, loss_rule,
 };
 
 pub(super) const EXPAND: &str = "table.expand.json.payload";

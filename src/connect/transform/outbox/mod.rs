@@ -7,13 +7,12 @@ use std::sync::Arc;
 pub(super) use self::expand::changed_defaults;
 use self::expand::{EMPTY_ARRAYS, EXPAND, Expander, NULLS};
 use super::{
-    is_envelope,
-    java_regex::JavaRegex,
-    keys, report_bare_event,
+    is_envelope, keys, report_bare_event,
     route::Rewriter,
     row::{self, Row, in_field},
     timestamp::debezium_units_per_second,
 };
+use crate::api::java_regex::JavaRegex;
 use crate::api::{
     Adjustment, Config, ConfigDef, Data, Error, Field, Header, Key, KeyType, Plugin, Record,
     Report, Result, Route, Schema, SchemaRef, Transform, Type, Value, logical,

@@ -1,9 +1,9 @@
 //! The headers of `ottla.exact.copy` never outlive their fields.
 
 use super::*;
-use crate::{
-    api::{Field, LossyModes},
-    postgres::headers::{exact_value, with_exact_value},
+use crate::api::{
+    Field, LossyModes,
+    headers::{exact_value, with_exact_value},
 };
 
 const UNWRAP: (&str, &str) = ("ExtractNewRecordState", "{}");

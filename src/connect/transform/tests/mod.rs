@@ -13,7 +13,8 @@ use ottla_client::Partition;
 use ottla_core::base::TokioClock;
 use serde_json::{Value as Json, json};
 
-use super::{date_format::DateFormat, java_regex::JavaRegex};
+use super::date_format::DateFormat;
+use crate::api::java_regex::JavaRegex;
 use crate::api::{
     Catalog, Converter, Data, Environment, Header, Origin, Part, Plugin, Record, Result, Schema,
     Transform, Type, Value,

@@ -1,9 +1,9 @@
 //! The header of an unchanged TOAST value follows its field.
 
 use super::*;
-use crate::{
-    api::{Field, LossyModes},
-    postgres::headers::{unavailable_field, unchanged},
+use crate::api::{
+    Field, LossyModes,
+    headers::{unavailable_field, unchanged},
 };
 
 const UNWRAP: (&str, &str) = ("ExtractNewRecordState", "{}");

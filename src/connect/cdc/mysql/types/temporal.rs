@@ -2,12 +2,14 @@
 
 use super::codec::{Inexact, unconvertible};
 use crate::{
-    api::Value,
+    api::{
+        Value,
+        calendar::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil},
+    },
     cdc::{
         mysql::binlog::{Storage, big_endian, little_endian},
         values::{Unit, iso},
     },
-    postgres::calendar::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil},
 };
 
 /// A date and a time as the server stores them. The month and the day may be zero.

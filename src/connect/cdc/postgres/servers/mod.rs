@@ -316,6 +316,7 @@ fn summary(records: &[Record]) -> Vec<String> {
 /// The headers of unchanged values, each after the index of its record.
 fn unavailable_headers(records: &[Record]) -> Vec<String> {
     let headers = (0..).zip(records).flat_map(|(at, it)| it.headers.iter().map(move |it| (at, it)));
-    let own = headers.filter(|(_, header)| postgres::headers::unavailable_field(header).is_some());
+    let own =
+        headers.filter(|(_, header)| crate::api::headers::unavailable_field(header).is_some());
     own.map(|(at, header)| format!("{at} {}", header.name)).collect()
 }

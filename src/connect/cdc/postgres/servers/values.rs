@@ -4,12 +4,12 @@ use bigdecimal::{BigDecimal, num_bigint::BigInt};
 
 use super::*;
 use crate::{
+    api::calendar::{INFINITY, MICROS_PER_DAY, NEGATIVE_INFINITY},
     cdc::{
         converted::rejected_columns,
         testing::{after, rows_by_id},
         values::to_hex,
     },
-    postgres::calendar::{INFINITY, MICROS_PER_DAY, NEGATIVE_INFINITY},
 };
 
 const SEED: f64 = 0.127;

@@ -4,9 +4,8 @@ use serde_json::Value as Json;
 
 use super::{temporal, text};
 use crate::{
-    api::{Lossy, Value},
+    api::{Lossy, Value, calendar::MICROS_PER_DAY},
     cdc::values::{BinaryMode, Unit, binary, from_hex, iso, unscaled},
-    postgres::calendar::MICROS_PER_DAY,
 };
 
 /// The conversion of one column.

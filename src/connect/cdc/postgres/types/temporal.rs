@@ -1,12 +1,13 @@
 //! Parses PostgreSQL's ISO output of dates and times.
 
 use crate::cdc::values::iso;
-pub(super) use crate::postgres::calendar::{
-    INFINITY, NEGATIVE_INFINITY as MINUS_INFINITY, parse_time as time,
+pub(super) use crate::{
+    api::calendar::{INFINITY, NEGATIVE_INFINITY as MINUS_INFINITY},
+    postgres::calendar::parse_time as time,
 };
-use crate::postgres::calendar::{
-    MICROS_PER_DAY as DAY_US, MICROS_PER_SECOND as SECOND_US, days_from_civil, parse_date,
-    parse_timestamp, parse_zoned_time,
+use crate::{
+    api::calendar::{MICROS_PER_DAY as DAY_US, MICROS_PER_SECOND as SECOND_US, days_from_civil},
+    postgres::calendar::{parse_date, parse_timestamp, parse_zoned_time},
 };
 
 /// The markers that Debezium inherits from the JDBC driver.

@@ -258,7 +258,7 @@ impl Task {
                 continue;
             }
             let (place, derived_table) = (owned.place(&origin), owned.derived_table.clone());
-            let marker = settings.replaces_tables().then(|| Marker::from_record(&record.record));
+            let marker = settings.replaces_tables().then(|| record.record.marker());
             let written = match marker.flatten() {
                 Some(marker) => {
                     let marked =

@@ -1,7 +1,7 @@
 //! Change events that active foreign keys would reject or cascade one by one.
 
 use super::*;
-use crate::postgres::headers;
+use crate::api::headers;
 
 const FAMILY: &str = "
     CREATE TABLE c (id int PRIMARY KEY, big text, n int UNIQUE DEFERRABLE,

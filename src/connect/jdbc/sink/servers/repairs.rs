@@ -17,7 +17,7 @@ use crate::{
 const ROWS: &str = "SELECT id, name FROM t ORDER BY id";
 
 fn marker_of(table: &str, id: i64, phase: Phase, partitions: i32) -> Record {
-    Marker { id, phase, table: table.into(), partitions }.to_record("t".into())
+    Record::from_marker(&Marker { id, phase, table: table.into(), partitions }, "t".into())
 }
 
 pub(super) fn marker(id: i64, phase: Phase, partitions: i32) -> Record {

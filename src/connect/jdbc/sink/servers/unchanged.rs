@@ -1,7 +1,7 @@
 //! Nothing stands in for a TOAST value that an update has left out as unchanged.
 
 use super::*;
-use crate::postgres::headers;
+use crate::api::headers;
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, n int, big text)";
 

@@ -277,7 +277,7 @@ async fn a_truncate_in_a_merged_topic_empties_only_a_copy_of_its_own_table() {
     for (format, rows) in [("t", 1), ("${source.table}", 0)] {
         let db = Fixture::new("CREATE TABLE t AS SELECT 1 AS id").await;
         let keys = format!("truncate.enabled=true | collection.name.format={format}");
-        let headers = vec![crate::postgres::headers::merged()];
+        let headers = vec![crate::api::headers::merged()];
         let truncate = Record { key: Data::default(), headers, ..change(1, "t", "t", 0, &[]) };
         let mut task = start(&db, &DEBEZIUM, &keys).await;
         let rejected = try_put(&mut task, [truncate], false).await.unwrap();

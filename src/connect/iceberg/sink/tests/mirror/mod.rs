@@ -16,7 +16,7 @@ use crate::iceberg::{
     catalog::Table,
     commit::{Edit, Plan, Source, TableWriter, Work, fixtures::source},
     rows::{Formats, Leaf, Listing, Reader, cells},
-    sink::SinkTables,
+    sink::Tables,
     spec::{Content, DataFile, MAIN, Snapshot},
     upkeep::{Policy, Rounds},
 };
@@ -50,11 +50,17 @@ fn truncate() -> Record {
 }
 
 fn begin(id: i64, partitions: i32) -> Record {
-    Marker { id, phase: Phase::Begin, table: "s.t".into(), partitions }.to_record("t".into())
+    Record::from_marker(
+        &Marker { id, phase: Phase::Begin, table: "s.t".into(), partitions },
+        "t".into(),
+    )
 }
 
 fn end(id: i64, partitions: i32) -> Record {
-    Marker { id, phase: Phase::End, table: "s.t".into(), partitions }.to_record("t".into())
+    Record::from_marker(
+        &Marker { id, phase: Phase::End, table: "s.t".into(), partitions },
+        "t".into(),
+    )
 }
 
 /// The three records of a key change.

@@ -1,22 +1,10 @@
 //! Ottla's own headers of change events, which a source or a transform writes and a sink reads.
 
-use crate::api::{Data, Header, Schema, Type};
+use ottla_data::capture::{EXACT_PREFIX, MERGED_HEADER, MISSING_PREFIX, UNCHANGED_PREFIX};
+pub(crate) use ottla_data::capture::{SEND_UNCHANGED, SNAPSHOT_PENDING_HEADER, TRUNCATE_HEADER};
 
-/// On a change that precedes the first complete snapshot of its table.
-pub(crate) const SNAPSHOT_PENDING: &str = "__ottla.snapshot.pending";
-/// On a truncate that `DebeziumTransform` has made a row, to which other transforms may add fields.
-pub(crate) const TRUNCATE: &str = "__ottla.truncate";
-/// On a truncate whose topic does not have exactly the rows of its table.
-const MERGED: &str = "__ottla.merged";
-/// Followed by a field's name.
-const EXACT_PREFIX: &str = "__ottla.exact.";
-/// Followed by the name of a field that has the placeholder, inside a whole change event.
-const UNCHANGED_PREFIX: &str = "__ottla.unchanged.";
-/// Followed by the name of any other field that lacks its unchanged value: one whose type has no
-/// placeholder, or one that a transform has taken out of its event.
-const MISSING_PREFIX: &str = "__ottla.missing.";
-/// The remedy in each error about such a field.
-pub(crate) const SEND_UNCHANGED: &str = "set REPLICA IDENTITY FULL on the source table";
+use super::{Data, Header, Schema, Type};
+
 /// Keeps a header converter from reading the text as a number or an array.
 const TEXT_PREFIX: &str = "text=";
 
@@ -25,19 +13,19 @@ fn header(name: &str, text: &str) -> Header {
 }
 
 pub(crate) fn snapshot_pending() -> Header {
-    header(SNAPSHOT_PENDING, "true")
+    header(SNAPSHOT_PENDING_HEADER, "true")
 }
 
 pub(crate) fn truncate() -> Header {
-    header(TRUNCATE, "true")
+    header(TRUNCATE_HEADER, "true")
 }
 
 pub(crate) fn merged() -> Header {
-    header(MERGED, "true")
+    header(MERGED_HEADER, "true")
 }
 
 pub(crate) fn is_merged(header: &Header) -> bool {
-    &*header.name == MERGED
+    &*header.name == MERGED_HEADER
 }
 
 pub(crate) fn unchanged(field: &str) -> Header {

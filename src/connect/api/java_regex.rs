@@ -1,6 +1,6 @@
-//! The regular expressions of transforms and predicates.
+//! The regular expressions of configs, in Java's syntax.
 
-pub(super) use ottla_core::base::java_regex::Replacement;
+pub(crate) use ottla_core::base::java_regex::Replacement;
 use ottla_core::base::java_regex::compile;
 use regex::{Regex, RegexBuilder};
 
@@ -19,7 +19,7 @@ impl JavaRegex {
         Ok(Self { whole: whole.size_limit(MAX_COMPILED_BYTES).build().map_err(invalid)?, anywhere })
     }
 
-    pub(super) fn check(pattern: &str) -> Result<(), String> {
+    pub(crate) fn check(pattern: &str) -> Result<(), String> {
         Self::new(pattern).map(drop)
     }
 
@@ -27,12 +27,12 @@ impl JavaRegex {
         self.whole.is_match(text)
     }
 
-    pub(super) fn replacement(&self, text: &str) -> Result<Replacement, &'static str> {
+    pub(crate) fn replacement(&self, text: &str) -> Result<Replacement, &'static str> {
         Replacement::parse(text, self.anywhere.capture_names())
     }
 
     /// The replaced text, if the expression matches all of it.
-    pub(super) fn rewrite(&self, text: &str, replacement: &Replacement) -> Option<String> {
+    pub(crate) fn rewrite(&self, text: &str, replacement: &Replacement) -> Option<String> {
         self.matches(text).then(|| self.replace_first(text, replacement))
     }
 
