@@ -1,14 +1,11 @@
 //! Finds the columns that only approximate a value or stand in for it, as a capture's header shows.
 
 use ottla_client::Header;
+use ottla_data::capture::{EXACT_PREFIX, MISSING_PREFIX, SEND_UNCHANGED, UNCHANGED_PREFIX};
 
 use crate::model::{Column, Error, MATCH_KSQLDB, SqlType};
 
-/// Each is followed by the name of a field of the new row. This header has the field's value.
-const EXACT_PREFIX: &str = "__ottla.exact.";
-/// PostgreSQL's WAL lacks the value of these, because an update has not changed it.
-const STAND_IN_PREFIXES: [&str; 2] = ["__ottla.unchanged.", "__ottla.missing."];
-/// The field of a change event that has that row.
+/// The field of a change event that has the row which those headers describe.
 const NEW_ROW: &str = "after";
 
 /// Fails if the query reads such a field. `is_read` takes the index of a value column, and that of
@@ -19,7 +16,7 @@ pub(super) fn check(
     is_read: impl Fn(usize, Option<usize>) -> bool,
 ) -> Result<(), Error> {
     for Header { name, .. } in headers {
-        let mut prefixes = STAND_IN_PREFIXES.into_iter().chain([EXACT_PREFIX]);
+        let mut prefixes = [UNCHANGED_PREFIX, MISSING_PREFIX, EXACT_PREFIX].into_iter();
         let Some(field) = prefixes.find_map(|prefix| name.strip_prefix(prefix)) else { continue };
         let upper = field.to_uppercase();
         let is_named = |column: &Column| column.name.to_uppercase() == upper;
@@ -43,8 +40,8 @@ pub(super) fn check(
 
 fn error(header: &str, field: &str) -> Error {
     let (fault, remedy) = match header.starts_with(EXACT_PREFIX) {
-        true => ("cannot represent its source's value", ""),
-        false => ("lacks its unchanged value", "set REPLICA IDENTITY FULL on the source table, "),
+        true => ("cannot represent its source's value", String::new()),
+        false => ("lacks its unchanged value", format!("{SEND_UNCHANGED}, ")),
     };
     Error::data(format!(
         "field {field:.100} {fault}, as the header {header:.120} shows; {remedy}select or declare \

@@ -2,29 +2,23 @@
 
 use std::sync::Arc;
 
-use ottla_client::{ConsumedRecord, Header};
+use ottla_client::ConsumedRecord;
+use ottla_data::capture::{MERGED_HEADER, Marker, Phase, TRUNCATE_HEADER};
 
 use super::{Decoder, Registry};
 use crate::model::{
     Codec, Column, Error, Format, MATCH_KSQLDB, Removal, Result, Source, SourceKind, SqlType, Value,
 };
 
-/// The header of a record without a key and a value, with which a capture marks a table's snapshot.
-const REPAIR_HEADER: &str = "__ottla.repair";
-/// The header of a `TRUNCATE` that `DebeziumTransform` has flattened.
-const TRUNCATE_HEADER: &str = "__ottla.truncate";
-/// The header of a `TRUNCATE` whose topic also has the rows of other tables.
-const MERGED_HEADER: &str = "__ottla.merged";
-
 /// False for a repair's markers, unless the source is a table.
 pub(super) fn is_read(record: &ConsumedRecord, kind: SourceKind) -> bool {
-    kind == SourceKind::Table || marker(record).is_none()
+    kind == SourceKind::Table || Marker::from_consumed(record).is_none()
 }
 
 /// Rejects a table's record that has no key.
 pub(super) fn keyless(table: &Source, record: &ConsumedRecord) -> Error {
     let name = &table.name;
-    Error::data(match marker(record) {
+    Error::data(match Marker::from_consumed(record) {
         Some(_) if table.is_lossy() => format!(
             "table {name} ignores a capture's repair, so it may keep deleted rows; create the table \
              and the query without {MATCH_KSQLDB}"
@@ -33,23 +27,6 @@ pub(super) fn keyless(table: &Source, record: &ConsumedRecord) -> Error {
             format!("a record of table {name} has no key; produce it with one, or declare a stream")
         }
     })
-}
-
-fn marker(record: &ConsumedRecord) -> Option<&Header> {
-    if record.key.is_some() || record.value.is_some() {
-        return None;
-    }
-    record.headers.iter().find(|header| &*header.name == REPAIR_HEADER)
-}
-
-fn parse_marker(marker: &Header) -> Option<Removal> {
-    let json: serde_json::Value = serde_json::from_slice(marker.value.as_deref()?).ok()?;
-    let id = json["id"].as_i64()?;
-    match json["phase"].as_str()? {
-        "begin" => Some(Removal::Begin(id)),
-        "end" => Some(Removal::End(id)),
-        _ => None,
-    }
 }
 
 /// Finds the removals among one table's records.
@@ -71,8 +48,11 @@ impl Detector {
         record: &ConsumedRecord,
         partitions: i32,
     ) -> Result<Option<Removal>> {
-        if let Some(marker) = marker(record) {
-            return Ok(parse_marker(marker));
+        if let Some(Marker { id, phase, .. }) = Marker::from_consumed(record) {
+            return Ok(Some(match phase {
+                Phase::Begin => Removal::Begin(id),
+                Phase::End => Removal::End(id),
+            }));
         }
         let has_header = |name| record.headers.iter().any(|header| &*header.name == name);
         if has_header(MERGED_HEADER) {

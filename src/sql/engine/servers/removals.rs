@@ -1,6 +1,10 @@
 //! A table on a change topic loses the rows that a `TRUNCATE` or a capture's repair removes.
 
 use ottla_client::Record;
+use ottla_data::capture::{
+    MERGED_HEADER, Marker,
+    Phase::{self, Begin, End},
+};
 use serde_json::{Value as Json, json};
 
 use super::{
@@ -30,9 +34,8 @@ fn truncate() -> Record {
     Record { key: None, ..record(b"", &value("t", None)) }
 }
 
-fn marker(phase: &str, id: i64) -> Record {
-    let text = json!({"id": id, "phase": phase, "table": "t", "partitions": 1}).to_string();
-    with_header("__ottla.repair", &text, Record { timestamp_ms: 1, ..Record::default() })
+fn marker(phase: Phase, id: i64) -> Record {
+    Marker { id, phase, table: "t".into(), partitions: 1 }.to_produced(1)
 }
 
 /// It declares neither `op` nor `source`. A stream creates the topic, because that of a table is
@@ -93,7 +96,7 @@ async fn a_repair_and_a_truncate_remove_rows_from_every_kind_of_query() {
     server.check(&format!("{COPY} {sums}")).await;
     // The table fills several pages of a sweep.
     server.send(&Vec::from_iter((1..=300).map(|id| row(id, 7)))).await;
-    server.send(&[marker("begin", 1), row(1, 8), marker("begin", 2), row(2, 8)]).await;
+    server.send(&[marker(Begin, 1), row(1, 8), marker(Begin, 2), row(2, 8)]).await;
     assert_eq!(server.errors_of("CTAS_COPY", 304).await, 0);
     let script = "
         SELECT * FROM sums ORDER BY n;
@@ -104,7 +107,7 @@ async fn a_repair_and_a_truncate_remove_rows_from_every_kind_of_query() {
         = [8]
         PAUSE ALL;";
     server.check(script).await;
-    server.send(&[row(3, 7), marker("end", 2), row(4, 9)]).await;
+    server.send(&[row(3, 7), marker(End, 2), row(4, 9)]).await;
     server.check("RESUME ALL;").await;
     server.expect_rows("[2,8] [3,7] [4,9]").await;
     server.check("SELECT * FROM sums ORDER BY n;\n~ [7,1] [8,1] [9,1]").await;
@@ -152,7 +155,7 @@ async fn joins_lose_the_removed_rows_of_either_side() {
     server.send(&[row(1, 2), row(2, 3), row(3, 1)]).await;
     send_others(vec![row(1, 10), row(2, 20), row(3, 30)]).await;
     expect("[1,10] [2,20] [3,30]", "[1,20] [2,30] [3,10]").await;
-    send_others(vec![marker("begin", 1), row(1, 10), row(2, 21), marker("end", 1)]).await;
+    send_others(vec![marker(Begin, 1), row(1, 10), row(2, 21), marker(End, 1)]).await;
     expect("[1,10] [2,21]", "[1,21] [3,10]").await;
     server.send(&[truncate(), row(2, 1)]).await;
     expect("[2,21]", "[2,10]").await;
@@ -183,8 +186,7 @@ async fn with_several_partitions_a_truncate_stops_queries_until_a_repair() {
         timeout(DEADLINE, fail).await.expect(query);
     }
 
-    let repair =
-        |partition, row| [marker("begin", 1), row, marker("end", 1)].map(|it| (partition, it));
+    let repair = |partition, row| [marker(Begin, 1), row, marker(End, 1)].map(|it| (partition, it));
     server.produce("s", repair(0, row(4, 4)).into_iter().chain(repair(1, row(3, 5)))).await;
     server.expect_rows("[3,5] [4,4]").await;
 
@@ -202,7 +204,7 @@ async fn a_truncate_in_a_merged_topic_stops_queries_and_deletes_no_row() {
     server.check(COPY).await;
     server.send(&[row(1, 1)]).await;
     server.expect_rows("[1,1]").await;
-    server.send(&[with_header("__ottla.merged", "true", truncate())]).await;
+    server.send(&[with_header(MERGED_HEADER, "true", truncate())]).await;
     server.expect_failure("CTAS_COPY", "only one of the tables").await;
     let script = "
         SELECT COUNT(*) FROM changes;
@@ -233,7 +235,7 @@ async fn only_a_change_event_truncates_and_never_a_table_that_matches_ksqldb() {
              = [1,1] [3,3]"
         );
         server.check(&script).await;
-        server.send(&[marker("begin", 1), marker("end", 1)]).await;
+        server.send(&[marker(Begin, 1), marker(End, 1)]).await;
         let script = "
             SELECT COUNT(*) FROM t;
             = [0]
