@@ -21,7 +21,11 @@ use datafusion::{
         streaming::{PartitionStream, StreamingTableExec},
     },
 };
-use futures::stream;
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, Shared},
+    stream,
+};
 use indexmap::IndexMap;
 use ottla_client::ConsumedRecord;
 
@@ -47,6 +51,36 @@ pub(super) struct Provider {
     table: Arc<Table>,
     schema: SchemaRef,
     parallelism: usize,
+    truncates: TruncateCheck,
+}
+
+/// Runs [`check_truncates`] once for all scans of a table.
+type TruncateCheck = Shared<BoxFuture<'static, Result<()>>>;
+
+/// Fails if a `TRUNCATE` has left a table's rows unknown. It affects every partition but is in only one,
+/// which a scan may skip or never reach. So this reads the whole topic before the first row is returned.
+async fn check_truncates(table: Arc<Table>) -> Result<()> {
+    let Table { source, extents, .. } = &*table;
+    // An empty partition has no extent, and no rows to order a `TRUNCATE` among.
+    if source.kind == SourceKind::Stream || source.is_lossy() || extents.len() < 2 {
+        return Ok(());
+    }
+    let mut decoder = Decoder::new(Arc::clone(source), &table.registry)?;
+    let mut reader = Reader::new(&table.client, extents.clone(), source.kind);
+    let mut removed = RemovedRows::default();
+    while let Some(Chunk { partition, records, is_last, .. }) = reader.next(BATCH_ROWS).await? {
+        for record in &records {
+            if let Some(removal) = decoder.removal(record, extents.len() as i32).await? {
+                removed.apply(removal, record.offset);
+            }
+        }
+        if is_last {
+            std::mem::take(&mut removed).check(source, partition)?;
+        }
+        // The query must stay cancellable.
+        tokio::task::yield_now().await;
+    }
+    Ok(())
 }
 
 impl Provider {
@@ -54,7 +88,9 @@ impl Provider {
         let fields =
             table.columns.iter().map(|column| arrow::field(&column.name, &column.sql_type));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        Self { table: Arc::new(table), schema, parallelism: parallelism.max(1) }
+        let table = Arc::new(table);
+        let truncates = check_truncates(Arc::clone(&table)).boxed().shared();
+        Self { table, schema, parallelism: parallelism.max(1), truncates }
     }
 
     fn bounds(&self, origin: Origin, filters: &[Expr]) -> Bounds {
@@ -141,6 +177,7 @@ impl TableProvider for Provider {
             table: Arc::clone(&self.table),
             schema: Arc::new(self.schema.project(&projection)?),
             projection,
+            truncates: self.truncates.clone(),
             offsets: bounds(Origin::Offset),
             times: bounds(Origin::Timestamp),
             chunk_records: limit.filter(|_| is_stream).unwrap_or(BATCH_ROWS).clamp(1, BATCH_ROWS),
@@ -166,6 +203,7 @@ struct Scan {
     schema: SchemaRef,
     origins: Vec<Origin>,
     sampled: Option<SampledReader>,
+    truncates: TruncateCheck,
     /// Records outside these bounds are not decoded.
     offsets: Bounds,
     times: Bounds,
@@ -337,7 +375,6 @@ impl Cursor {
                         (scan.table.on_rejected)(rejected);
                         continue;
                     };
-                    // An empty partition has no extent, and no rows to order a `TRUNCATE` among.
                     let removal = decoder.removal(record, scan.table.extents.len() as i32).await;
                     if let Some(removal) = removal.map_err(to_datafusion)? {
                         self.remove(removal, record.offset);
@@ -369,8 +406,8 @@ impl Cursor {
             }
         }
         if is_last {
-            let removed = std::mem::take(&mut self.removed);
-            removed.check(&scan.table.source, partition).map_err(to_datafusion)?;
+            scan.truncates.clone().await.map_err(to_datafusion)?;
+            self.removed = RemovedRows::default();
             self.finished =
                 std::mem::take(&mut self.latest).into_values().map(|(_, row)| row).collect();
         }

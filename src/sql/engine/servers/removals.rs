@@ -185,15 +185,36 @@ async fn with_several_partitions_a_truncate_stops_queries_until_a_repair() {
         };
         timeout(DEADLINE, fail).await.expect(query);
     }
+    // These need not scan the record of the TRUNCATE.
+    for rest in ["WHERE ROWPARTITION = 1", "WHERE ROWOFFSET > 1", "WHERE ROWPARTITION = 1 LIMIT 1"]
+    {
+        let query = format!("SELECT id FROM changes {rest}");
+        server.check(&format!("SELECT * FROM ({query}) q;\n! the TRUNCATE at offset 1 of")).await;
+    }
 
     let repair = |partition, row| [marker(Begin, 1), row, marker(End, 1)].map(|it| (partition, it));
     server.produce("s", repair(0, row(4, 4)).into_iter().chain(repair(1, row(3, 5)))).await;
     server.expect_rows("[3,5] [4,4]").await;
+    server.check("SELECT id FROM changes WHERE ROWPARTITION = 1 ORDER BY id;\n= [3]").await;
 
     // After a repartition, a join cannot tell which partition's marker precedes a row.
     let join = "CREATE TABLE joined AS SELECT c.id, n FROM changes c JOIN copy ON c.id = copy.id;";
     server.check(join).await;
     server.expect_failure("CTAS_JOINED", "does not store them").await;
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_limit_does_not_end_a_query_before_the_truncate_of_another_partition() {
+    let server = Server::with_changes(2).await;
+    // The second partition takes longer to read.
+    let records = (2..5000).map(|id| row(id, 0)).chain([truncate()]).map(|record| (1, record));
+    server.produce("s", records.chain([(0, row(1, 1))])).await;
+    let script = "
+        SELECT * FROM (SELECT id FROM changes) q LIMIT 1;
+        ! the TRUNCATE at offset 4998 of $s-1";
+    server.check(script).await;
     server.stop().await;
 }
 
