@@ -89,10 +89,12 @@ pub(super) fn plan(
     }
     let reads = definition.sources.iter().map(|source| source.topic.clone()).collect();
     let needs = Needs { reads, writes: Some(definition.sink.topic.clone()) };
+    let (states, topic) = (shared.commands.subscribe(), sink.topic.clone());
     Ok(PersistentQuery {
         id: definition.id.clone(),
         topology,
         sink: Arc::new(sink),
+        shares_sink: Arc::new(move || states.borrow().shared_topics.contains(&topic)),
         settings: Properties::stored(definition.properties.clone()).query_settings(),
         owner: Arc::new(QueryOwner {
             users: Arc::clone(&shared.users),

@@ -39,6 +39,8 @@ pub(super) struct State {
     /// The sources that were created with `AS SELECT`.
     pub(super) derived: BTreeSet<String>,
     pub(super) queries: BTreeMap<String, StoredQuery>,
+    /// The topics that an `INSERT INTO` or several queries have written, until their last source is dropped.
+    pub(super) shared_topics: BTreeSet<String>,
     /// The terminated incarnations of each query ID.
     pub(super) terminated: BTreeMap<String, Vec<Option<Incarnation>>>,
     /// Stays true after a `DROP`, so that a restart does not declare the stream again.
@@ -175,7 +177,11 @@ impl State {
                     self.derived.insert(definition.sink.name.clone());
                     self.put_source(definition.sink.clone(), &user);
                 }
-                let id = definition.id.clone();
+                let (id, topic) = (definition.id.clone(), &definition.sink.topic);
+                let mut others = self.queries.values().filter(|it| it.definition.id != id);
+                if is_insert || others.any(|it| it.definition.sink.topic == *topic) {
+                    self.shared_topics.insert(topic.clone());
+                }
                 // Queries without an incarnation share their names, which are now in use again.
                 if let Some(earlier) = self.terminated.get_mut(&id) {
                     earlier.retain(|it| *it != definition.start.incarnation);
@@ -198,6 +204,8 @@ impl State {
                 self.catalog.sources.remove(&name);
                 self.source_owners.remove(&name);
                 self.derived.remove(&name);
+                let sources = &self.catalog.sources;
+                self.shared_topics.retain(|topic| sources.values().any(|it| it.topic == *topic));
             }
             Action::CreateType { name, sql_type } => {
                 self.type_owners.insert(name.clone(), user.clone());

@@ -304,6 +304,11 @@ impl Decoder {
         self.removals.read(&self.source, record, partitions).await
     }
 
+    /// Whether a record without a key is a `TRUNCATE`. It must not be a marker.
+    pub(crate) async fn is_truncate(&mut self, record: &ConsumedRecord) -> Result<bool> {
+        self.removals.is_truncate(&self.source, record).await
+    }
+
     /// What takes the place of a table's record that [`decode`](Self::decode) has rejected, because its
     /// key's earlier row is no longer current. `None` if the key fails too, or if the query matches
     /// ksqlDB, which keeps that row. It must not reach a sink, whose readers would delete the row.
@@ -438,7 +443,9 @@ impl Decoder {
                 event.row = Some(row);
             }
         }
-        if let Some(timestamp) = &self.timestamp {
+        if let Some(timestamp) = &self.timestamp
+            && removals::is_read(record, SourceKind::Stream)
+        {
             let values = event.row.as_ref().map(|row| &row[keys..]);
             let read = timestamp.read(&event.key, values, record.timestamp_ms);
             event.timestamp_ms = read.map_err(|error| {

@@ -43,6 +43,7 @@ pub(crate) use self::{
     printer::Printer,
     records::{read_noting_renamed, read_records, renamed_header},
     registry::{RecordedNeeds, Registry, SubjectNeed, SubjectRights, envelope_columns},
+    removals::has_header,
     scalar::has_nanos,
 };
 use crate::model::{Codec, Column, Error, Format, FormatKind, Result, Source, Value};

@@ -64,6 +64,8 @@ pub(crate) struct PersistentQuery {
     pub id: String,
     pub topology: Topology,
     pub sink: Arc<Source>,
+    /// Whether the sink's topic can have the records of another query. It can change at any time.
+    pub shares_sink: Arc<dyn Fn() -> bool + Send + Sync>,
     pub settings: QuerySettings,
     pub owner: Arc<dyn Owner>,
 }

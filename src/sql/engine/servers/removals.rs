@@ -269,3 +269,88 @@ async fn only_a_change_event_truncates_and_never_a_table_that_matches_ksqldb() {
         server.stop().await;
     }
 }
+
+/// Copies `raw_changes` to the stream `name`, and declares the table `name_rows` on that.
+fn stream_copy(name: &str, select: &str) -> String {
+    format!(
+        "CREATE STREAM {name} WITH (KAFKA_TOPIC='${name}') AS SELECT {select}; \
+         CREATE TABLE {name}_rows (id INT PRIMARY KEY, n INT) WITH (KAFKA_TOPIC='${name}', FORMAT='JSON');"
+    )
+}
+
+const ALL_CHANGES: &str = "id, after->n AS n FROM raw_changes";
+const NOT_PASSED_ON: &str = "could not pass on a TRUNCATE or a repair";
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_table_on_a_copy_of_a_stream_loses_the_removed_rows() {
+    let server = Server::with_changes(1).await;
+    server.check(&stream_copy("flat", ALL_CHANGES)).await;
+    server.check(&stream_copy("again", "* FROM flat")).await;
+    server.send(&[row(1, 1), row(2, 2), marker(Begin, 1), row(2, 3), marker(End, 1)]).await;
+    server.check("SELECT * FROM again_rows ORDER BY id;\n~ [2,3]").await;
+    server.send(&[truncate(), row(4, 4)]).await;
+    let script = "
+        SELECT * FROM again_rows ORDER BY id;
+        ~ [4,4]
+        SELECT * FROM flat_rows ORDER BY id;
+        = [4,4]
+        SELECT * FROM again;
+        = [1,1] [2,2] [2,3] [null,null] [4,4]";
+    server.check(script).await;
+    assert_eq!(server.warning("SELECT * FROM again_rows ORDER BY id;").await, "");
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_table_on_any_other_result_of_a_stream_fails_at_a_removal() {
+    let insert = format!("INSERT INTO flat SELECT {ALL_CHANGES} WHERE id < 0;");
+    let cases = [
+        (1, format!("{ALL_CHANGES} WHERE after->n > 0"), ""),
+        (1, "after->n AS id, id AS n FROM raw_changes PARTITION BY after->n".to_owned(), ""),
+        (2, ALL_CHANGES.to_owned(), ""),
+        // The other query has ended, but its rows could remain.
+        (1, ALL_CHANGES.to_owned(), &*insert),
+    ];
+    for (partitions, select, insert) in cases {
+        for removal in [vec![truncate()], vec![marker(Begin, 2), marker(End, 2)]] {
+            let server = Server::with_changes(partitions).await;
+            server.check(&stream_copy("flat", &select)).await;
+            if !insert.is_empty() {
+                server.check(&insert.replace("flat", "flat WITH (QUERY_ID='q')")).await;
+                server.check("TERMINATE q;").await;
+            }
+            server.check(&stream_copy("again", "* FROM flat WHERE id > 0")).await;
+            // A repair of an empty topic removes nothing.
+            server.send(&[marker(Begin, 1), row(1, 1), marker(End, 1), row(2, 2)]).await;
+            server.check("SELECT COUNT(*) FROM again_rows;\n~ [2]").await;
+            server.send(&[removal, vec![row(3, 3)]].concat()).await;
+            let script = format!(
+                "SELECT COUNT(*) FROM again;
+                 ~ [3]
+                 SELECT COUNT(*) FROM flat_rows;
+                 ! {NOT_PASSED_ON}
+                 SELECT COUNT(*) FROM again_rows;
+                 ! {NOT_PASSED_ON}"
+            );
+            server.check(&script).await;
+            server.stop().await;
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_removal_that_a_compacted_copy_rejects_is_a_failed_record() {
+    let server = Server::with_changes(1).await;
+    let script = format!(
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT) WITH (KAFKA_TOPIC='$t', FORMAT='JSON', PARTITIONS=1);
+         CREATE STREAM flat WITH (KAFKA_TOPIC='$t') AS SELECT {ALL_CHANGES} WHERE id > 0;"
+    );
+    server.check(&script).await;
+    server.send(&[row(1, 1), marker(Begin, 1), marker(End, 1), row(2, 2)]).await;
+    server.check("SELECT COUNT(*) FROM t;\n~ [2]").await;
+    assert_eq!(server.errors_of("CSAS_FLAT", 2).await, 1);
+    server.stop().await;
+}

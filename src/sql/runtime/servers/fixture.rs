@@ -226,6 +226,7 @@ impl Service {
             id: "Q".into(),
             topology,
             sink: Arc::clone(sink),
+            shares_sink: Arc::new(|| false),
             settings: settings(),
             owner,
         }

@@ -4,11 +4,16 @@ use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::Mutex;
 
-use super::early_rows::EarlyRows;
+use super::{
+    early_rows::EarlyRows,
+    relay::{Relay, Relayed},
+};
 use crate::{
     encoding,
     format::Decoder,
-    model::{Error, Event, Headers, Removal, Result, Value, event_size, unordered_truncate},
+    model::{
+        Error, Event, Headers, Removal, Result, SourceKind, Value, event_size, unordered_truncate,
+    },
     runtime::{
         compute::Worker, fetcher::Reader, placement::Placement, processing_log::Logger,
         statistics::Traffic,
@@ -298,6 +303,7 @@ impl Input {
     pub(in crate::runtime) fn decode(
         &mut self,
         limit: usize,
+        relay: Option<&Relay>,
         mut placement: Option<&mut Placement>,
         log: &Logger,
         worker: &mut Worker,
@@ -308,12 +314,24 @@ impl Input {
                 let (from, deleted) = (reader.partition.clone(), reader.take_deleted());
                 deleted.into_iter().for_each(|offsets| log.deleted(&from, offsets));
                 let partitions = reader.topic_partitions;
-                let (records, renamed) = reader.read_noting_renamed(limit, decoder.kind())?;
+                let relay = relay.filter(|_| !self.is_table && !decoder.source().is_lossy());
+                // Only a table's records include the markers.
+                let kind = if relay.is_some() { SourceKind::Table } else { decoder.kind() };
+                let (records, renamed) = reader.read_noting_renamed(limit, kind)?;
                 let mut events = Vec::with_capacity(records.len());
                 worker.wait(decoder.decode(from.partition, records, renamed, &mut events))?;
                 for (record, event) in records.iter().zip(events) {
                     let bytes = record.key.iter().chain(&record.value).map(|it| it.len() as u64);
                     self.consumed.bytes += bytes.sum::<u64>();
+                    let relayed = match relay.filter(|_| record.key.is_none()) {
+                        Some(relay) => {
+                            relay.handle((record, event.is_err()), decoder, log, worker)?
+                        }
+                        None => Relayed::Process,
+                    };
+                    if relayed == Relayed::Skip {
+                        continue;
+                    }
                     let event = match event {
                         Ok(event) => event,
                         Err(rejected) => {
@@ -332,7 +350,7 @@ impl Input {
                     {
                         log.misplaced(&from, record.offset);
                     }
-                    let headers = decoder.headers(record);
+                    let headers = relayed.headers(decoder.headers(record));
                     if self.decoded.back().is_some_and(Decoded::is_unordered_truncate) {
                         self.consumed.records += 1;
                         if !matches!(Removal::of(&event), Some(Removal::Begin(_))) {

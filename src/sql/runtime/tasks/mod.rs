@@ -4,6 +4,7 @@ pub(super) mod active;
 pub(super) mod early_rows;
 pub(super) mod input;
 pub(super) mod output;
+pub(super) mod relay;
 pub(super) mod restore;
 pub(super) mod shuffle;
 pub(super) mod store;

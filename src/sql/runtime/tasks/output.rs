@@ -55,7 +55,7 @@ impl SinkLimits {
         })
     }
 
-    fn violation(&self, record: &Record, now_ms: i64) -> Option<&'static str> {
+    pub(super) fn violation(&self, record: &Record, now_ms: i64) -> Option<&'static str> {
         let bytes: usize = record.key.iter().chain(&record.value).map(|part| part.len()).sum();
         if RECORD_OVERHEAD_BYTES + bytes + headers_size(&record.headers) > self.max_batch_bytes {
             Some("it exceeds the topic's max.message.bytes")

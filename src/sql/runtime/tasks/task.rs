@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::{
     early_rows::EarlyRows,
     input::{Head, Input, Origin},
+    relay::Relay,
     store::TaskStore,
 };
 use crate::{
@@ -103,6 +104,7 @@ pub(in crate::runtime) struct Parts<D> {
     pub(in crate::runtime) gates: Vec<(usize, Gate)>,
     /// See [`carries_removals`](super::shuffle::carries_removals).
     pub(in crate::runtime) carries_removals: bool,
+    pub(in crate::runtime) relay: Option<Relay>,
     pub(in crate::runtime) placement: Option<Placement>,
     pub(in crate::runtime) store: Option<TaskStore>,
     pub(in crate::runtime) destination: D,
@@ -115,6 +117,7 @@ pub(in crate::runtime) struct Runner<D> {
     /// For each input whose rows the stage stores.
     sweeps: Vec<Option<Sweep>>,
     carries_removals: bool,
+    relay: Option<Relay>,
     merge: Merge,
     gates: Vec<(usize, Gate)>,
     /// Whether a gate holds back the next event. An arrival then wakes the task.
@@ -137,7 +140,8 @@ impl<D: Destination> Runner<D> {
         settings: &QuerySettings,
         stateful_tasks: usize,
     ) -> Self {
-        let Parts { origins, gates, carries_removals, placement, store, destination, log } = parts;
+        let Parts { origins, gates, carries_removals, relay, placement, store, destination, log } =
+            parts;
         let is_awaited = awaits_shuffles(stage, settings);
         let inputs = origins
             .into_iter()
@@ -152,6 +156,7 @@ impl<D: Destination> Runner<D> {
             inputs: inputs.collect(),
             sweeps: (0..stage.inputs.len()).map(|index| Sweep::new(stage, index)).collect(),
             carries_removals,
+            relay,
             merge: Merge { max_idle: settings.max_task_idle, idle_since: None },
             gates,
             is_gated: false,
@@ -285,7 +290,13 @@ impl<D: Destination> Runner<D> {
         for input in &mut self.inputs {
             let limit = input.wanted(self.chunk);
             if limit > 0 {
-                input.decode(limit, self.placement.as_mut(), &self.log, worker)?;
+                input.decode(
+                    limit,
+                    self.relay.as_ref(),
+                    self.placement.as_mut(),
+                    &self.log,
+                    worker,
+                )?;
             }
         }
         let (mut heads, mut events) = (self.heads(), Vec::with_capacity(self.chunk));

@@ -201,6 +201,7 @@ fn build(
                 origins,
                 gates: Vec::new(),
                 carries_removals: shuffle::carries_removals(topology, index),
+                relay: None,
                 placement,
                 store,
                 destination,
