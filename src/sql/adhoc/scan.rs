@@ -57,8 +57,9 @@ pub(super) struct Provider {
 /// Runs [`check_truncates`] once for all scans of a table.
 type TruncateCheck = Shared<BoxFuture<'static, Result<()>>>;
 
-/// Fails if a `TRUNCATE` has left a table's rows unknown. It affects every partition but is in only one,
-/// which a scan may skip or never reach. So this reads the whole topic before the first row is returned.
+/// Fails if a `TRUNCATE` has left a table's rows unknown. It affects every partition but is in only
+/// one, which a scan may skip or never reach. So this reads the whole topic before the first row is
+/// returned.
 async fn check_truncates(table: Arc<Table>) -> Result<()> {
     let Table { source, extents, .. } = &*table;
     // An empty partition has no extent, and no rows to order a `TRUNCATE` among.

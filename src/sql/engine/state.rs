@@ -1,7 +1,7 @@
 //! The catalog and the persistent queries, as a state machine without I/O.
 //!
-//! [`State::check`] decides whether an action may be written. [`State::apply`] does not repeat those
-//! checks, so that a later release with other rules still replays every command.
+//! [`State::check`] decides whether an action may be written. [`State::apply`] does not repeat
+//! those checks, so that a later release with other rules still replays every command.
 //!
 //! Invariants:
 //! - Commands apply in the order of their sequence numbers, each once and without a gap.
@@ -39,7 +39,8 @@ pub(super) struct State {
     /// The sources that were created with `AS SELECT`.
     pub(super) derived: BTreeSet<String>,
     pub(super) queries: BTreeMap<String, StoredQuery>,
-    /// The topics that an `INSERT INTO` or several queries have written, until their last source is dropped.
+    /// The topics that an `INSERT INTO` or several queries have written, until their last source is
+    /// dropped.
     pub(super) shared_topics: BTreeSet<String>,
     /// The terminated incarnations of each query ID.
     pub(super) terminated: BTreeMap<String, Vec<Option<Incarnation>>>,

@@ -114,8 +114,9 @@ impl Detector {
     }
 }
 
-/// A stream on the source's topic with the fields that identify a change event, because the source need
-/// not declare them. `PAYLOAD` has them if the source reads a connector's JSON with its schema as `JSON`.
+/// A stream on the source's topic with the fields that identify a change event, because the source
+/// need not declare them. `PAYLOAD` has them if the source reads a connector's JSON with its schema
+/// as `JSON`.
 fn change_events(source: &Source) -> Source {
     let origin = SqlType::Struct(vec![Column::new("CONNECTOR", SqlType::String)]);
     let mut values = vec![Column::new("OP", SqlType::String), Column::new("SOURCE", origin)];

@@ -1,8 +1,9 @@
 //! Passes a stream's repairs and truncates on to the tables that are declared on the query's sink.
 //!
-//! They apply to the sink only if it has exactly one record for each of the source's, in the same order.
-//! Any other sink gets a *notice* instead, at which a table fails. A notice is a repair's last marker
-//! without its first, so a connector removes no row either, and reports that its copy may be stale.
+//! They apply to the sink only if it has exactly one record for each of the source's, in the same
+//! order. Any other sink gets a *notice* instead, at which a table fails. A notice is a repair's
+//! last marker without its first, so a connector removes no row either, and reports that its copy
+//! may be stale.
 
 use std::sync::Arc;
 
@@ -104,8 +105,9 @@ impl Relay {
         notice.headers.push(flag(MERGED_HEADER));
         if let Some(cause) = self.limits.violation(&notice, now_ms) {
             let error = Error::data(format_args!(
-                "a table on topic {} may keep deleted rows, because the query cannot write the record \
-                 of a TRUNCATE or a repair there: {cause}; declare the table on the capture's topic",
+                "a table on topic {} may keep deleted rows, because the query cannot write the \
+                 record of a TRUNCATE or a repair there: {cause}; declare the table on the \
+                 capture's topic",
                 self.sink.name
             ));
             log.reject(&Rejected { at: RejectedAt::Production, error, origin: None });
