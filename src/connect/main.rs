@@ -7,7 +7,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::Context as _;
 use clap::Parser;
 use metrics_exporter_prometheus::PrometheusBuilder;
-use ottla_connect::{plugins, settings, settings::Settings, worker::Worker};
+use ottla_connect::{settings, settings::Settings, worker::Worker};
 use ottla_service::{
     logging::Loggers,
     process::{run_main, run_to_end, stop_requested, variables},
@@ -48,7 +48,8 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("cannot start the worker's threads")?;
     run_to_end(runtime, async {
         let stop = stop_requested(arguments.exit_with_stdin)?;
-        let worker = Worker::bind(settings, plugins::catalog(), loggers, metrics).await?;
+        let worker =
+            Worker::bind(settings, ottla_connect_plugins::catalog(), loggers, metrics).await?;
         ottla_logging::announce(&format!("ottla-connect listening on {}\n", worker.url()));
         anyhow::Ok(worker.run(stop).await?)
     })

@@ -35,11 +35,14 @@ fn crates_depend_only_on_the_layers_below_them() {
     let mut directories: Vec<_> =
         crates_in("src").into_iter().map(|name| (format!("src/{name}"), name)).collect();
     directories.extend(broker.iter().map(|name| (format!("src/broker/{name}"), "broker".into())));
+    let connect = crates_in("src/connect").into_iter();
+    directories.extend(connect.map(|name| (format!("src/connect/{name}"), "connect".into())));
     let layers: BTreeSet<_> = directories.iter().map(|(_, layer)| layer.as_str()).collect();
     assert_eq!(layers, table.keys().copied().collect());
     for (directory, layer) in &directories {
         for dependency in direct_dependencies(directory) {
-            let needed = if broker.contains(&dependency) { "broker" } else { &dependency };
+            let folder = dependency.split('-').next().unwrap();
+            let needed = if broker.contains(&dependency) { "broker" } else { folder };
             let is_allowed = needed == "features" || table[layer.as_str()].contains(&needed);
             assert!(is_allowed, "{directory} depends on {dependency}");
         }
@@ -55,6 +58,21 @@ fn the_data_plane_and_the_controller_do_not_depend_on_the_quorum() {
         assert!(tree.contains("ottla-core"), "the lock file lacks {name}");
         assert!(!tree.contains("rocksdb"), "{name} depends on RocksDB");
     }
+}
+
+#[test]
+fn connects_runtime_and_its_connectors_meet_only_in_their_interface() {
+    for name in crates_in("src/connect") {
+        let tree = dependency_tree(&format!("ottla-connect-{name}"));
+        assert!(tree.contains("ottla-connect-api"), "the lock file lacks {name}");
+        assert_eq!(tree.contains("ottla-connect-runtime"), name == "runtime", "{name}");
+    }
+    // The lock file also lists the connectors that the runtime's tests run.
+    let manifest = fs::read_to_string(root().join("src/connect/runtime/Cargo.toml")).unwrap();
+    let manifest: toml::Table = manifest.parse().unwrap();
+    let names = manifest["dependencies"].as_table().unwrap().keys();
+    let own: Vec<_> = names.filter_map(|name| name.strip_prefix("ottla-connect-")).collect();
+    assert_eq!(own, ["api", "transform"]);
 }
 
 #[test]

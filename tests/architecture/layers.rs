@@ -78,8 +78,8 @@ pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
 ];
 
 /// Each crate of `src/`, and the others that it may depend on, also in its tests. No service is in
-/// another's list. `broker` stands for the crates in that folder. Every crate may also depend on
-/// `features`.
+/// another's list. `broker` and `connect` stand for the crates in those folders. Every crate may
+/// also depend on `features`.
 pub(crate) const CRATES: &[(&str, &[&str])] = &[
     ("features", &[]),
     ("core", &[]),
@@ -93,7 +93,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
     ("registry", &["core", "client", "service", "schema"]),
     ("console", &["core", "client", "service", "schema", "search"]),
     ("link", &["core", "client", "service"]),
-    ("connect", &["core", "logging", "client", "service", "schema", "data"]),
+    ("connect", &["core", "logging", "client", "service", "schema", "data", "connect"]),
     ("sql", &["core", "logging", "client", "service", "schema", "data"]),
     (
         "cli",

@@ -50,7 +50,8 @@ fn the_reference_lists_exactly_the_exported_metrics() {
         let names = names.filter_map(|name| name.split('{').next());
         names.filter(|name| name.chars().all(is_part_of_name)).map(str::to_owned).collect()
     };
-    let code = code(&["broker", "registry", "link", "logging", "connect/task", "sql/runtime"]);
+    let code =
+        code(&["broker", "registry", "link", "logging", "connect/runtime/task", "sql/runtime"]);
     // A log target that names a crate looks like a metric.
     let code = code.replace("target: \"ottla_", "");
     let mut documented = names(&read("docs/reference/services.md"), '`');

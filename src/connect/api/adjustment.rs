@@ -2,7 +2,7 @@
 
 /// `schema.name.adjustment.mode` or `field.name.adjustment.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Adjustment {
+pub enum Adjustment {
     None,
     Avro,
     AvroUnicode,
@@ -10,9 +10,9 @@ pub(crate) enum Adjustment {
 
 impl Adjustment {
     /// The key's choices, with the default first.
-    pub(crate) const NAMES: &[&str] = &["none", "avro", "avro_unicode"];
+    pub const NAMES: &[&str] = &["none", "avro", "avro_unicode"];
 
-    pub(crate) fn named(choice: &str) -> Self {
+    pub fn named(choice: &str) -> Self {
         match choice {
             "avro" => Self::Avro,
             "avro_unicode" => Self::AvroUnicode,
@@ -20,11 +20,11 @@ impl Adjustment {
         }
     }
 
-    pub(crate) fn schema(self, name: &str) -> String {
+    pub fn schema(self, name: &str) -> String {
         self.apply(name, true)
     }
 
-    pub(crate) fn field(self, name: &str) -> String {
+    pub fn field(self, name: &str) -> String {
         self.apply(name, false)
     }
 

@@ -12,10 +12,10 @@ use super::{
 };
 
 /// The key of the problem that a change of an exact capture's offsets leaves.
-pub(crate) const CHANGED_OFFSETS: &str = "changed_offsets";
+pub const CHANGED_OFFSETS: &str = "changed_offsets";
 
 /// A source that captures the changes of a database's tables.
-pub(crate) trait Capture: Send + Sync {
+pub trait Capture: Send + Sync {
     fn tables<'a>(
         &self,
         config: &'a Config,
@@ -54,7 +54,7 @@ pub(crate) trait Capture: Send + Sync {
 }
 
 /// What the cluster stores for a capture.
-pub(crate) struct CaptureState {
+pub struct CaptureState {
     pub connector: String,
     pub offsets: SourceOffsets,
     pub pins: Pins,
@@ -62,25 +62,25 @@ pub(crate) struct CaptureState {
 
 /// A table that has a topic.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(crate) struct CapturedTable {
+pub struct CapturedTable {
     /// `schema.table`.
-    pub(crate) name: String,
+    pub name: String,
     /// Before any transform.
-    pub(crate) topic: String,
-    pub(crate) key: Vec<String>,
+    pub topic: String,
+    pub key: Vec<String>,
     /// The database's estimate, or 0.
-    pub(crate) rows: u64,
+    pub rows: u64,
     /// Why the records cannot keep a copy current. It continues a sentence after the name.
-    pub(crate) obstacle: Option<String>,
+    pub obstacle: Option<String>,
     /// How a copy can differ without a problem. It also continues a sentence.
-    pub(crate) warning: Option<String>,
+    pub warning: Option<String>,
     /// The field of each column, and whether the config masks or excludes it.
     #[serde(skip)]
-    pub(crate) fields: Vec<(String, bool)>,
+    pub fields: Vec<(String, bool)>,
 }
 
 /// The rows of some tables at one moment.
-pub(crate) trait Reading: Send {
+pub trait Reading: Send {
     /// Whether a connector with these offsets has written every change that the rows reflect.
     fn is_captured(&self, offsets: &SourceOffsets) -> Result<bool>;
 

@@ -12,7 +12,7 @@ use serde_json::Value as Json;
 use super::{CapturedTable, Reading, Record, Result, SinkOffsets, SinkRecord, SourceOffsets};
 
 /// The tables that a sink writes, without its task. It changes none of them.
-pub(crate) trait SinkTables: Send + Sync {
+pub trait SinkTables: Send + Sync {
     /// Whether each table has the current row of each key, instead of every record.
     fn is_mirror(&self) -> bool;
 
@@ -27,7 +27,7 @@ pub(crate) trait SinkTables: Send + Sync {
     ) -> BoxFuture<'static, Result<Json, String>>;
 }
 
-pub(crate) struct ComparisonRequest {
+pub struct ComparisonRequest {
     pub pair: Box<dyn ConnectorPair>,
     pub options: ComparisonOptions,
     /// Whether each connector is paused or stopped, or has failed.
@@ -37,7 +37,7 @@ pub(crate) struct ComparisonRequest {
 }
 
 /// A capture and a sink outside their tasks, and the topics between the two.
-pub(crate) trait ConnectorPair: Send {
+pub trait ConnectorPair: Send {
     /// Removes the secrets of both connectors from a message.
     fn redact(&self, message: &str) -> String;
 
@@ -82,7 +82,7 @@ pub(crate) trait ConnectorPair: Send {
 /// The body of a request.
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct ComparisonOptions {
+pub struct ComparisonOptions {
     pub source: Option<String>,
     /// Names in the database or in the sink. Empty for all tables.
     pub tables: Vec<String>,
@@ -98,18 +98,18 @@ impl Default for ComparisonOptions {
 
 /// The table that is being read, and the rows that were read of all tables.
 #[derive(Clone, Default)]
-pub(crate) struct Progress(Arc<Mutex<(String, u64)>>);
+pub struct Progress(Arc<Mutex<(String, u64)>>);
 
 impl Progress {
-    pub(crate) fn read(&self) -> (String, u64) {
+    pub fn read(&self) -> (String, u64) {
         self.0.lock().clone()
     }
 
-    pub(crate) fn start_table(&self, name: &str) {
+    pub fn start_table(&self, name: &str) {
         name.clone_into(&mut self.0.lock().0);
     }
 
-    pub(crate) fn add(&self, rows: usize) {
+    pub fn add(&self, rows: usize) {
         self.0.lock().1 += rows as u64;
     }
 }

@@ -4,7 +4,7 @@ use super::{Config, Problem};
 
 /// A warning for each key that is set and matches one of `patterns`, which may end with `*`.
 /// `reason` follows the word "because".
-pub(crate) fn ignored_keys(config: &Config, patterns: &[&str], reason: &str) -> Vec<Problem> {
+pub fn ignored_keys(config: &Config, patterns: &[&str], reason: &str) -> Vec<Problem> {
     let matches = |name: &str| {
         patterns
             .iter()

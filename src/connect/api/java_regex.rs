@@ -1,38 +1,38 @@
 //! The regular expressions of configs, in Java's syntax.
 
-pub(crate) use ottla_core::base::java_regex::Replacement;
+pub use ottla_core::base::java_regex::Replacement;
 use ottla_core::base::java_regex::compile;
 use regex::{Regex, RegexBuilder};
 
 const MAX_COMPILED_BYTES: usize = 10 << 20;
 
-pub(crate) struct JavaRegex {
+pub struct JavaRegex {
     anywhere: Regex,
     whole: Regex,
 }
 
 impl JavaRegex {
-    pub(crate) fn new(pattern: &str) -> Result<Self, String> {
+    pub fn new(pattern: &str) -> Result<Self, String> {
         let anywhere = compile(pattern, MAX_COMPILED_BYTES).map_err(invalid)?;
         // Built from the same translation, so that both read the pattern alike.
         let mut whole = RegexBuilder::new(&format!(r"\A(?:{anywhere})\z"));
         Ok(Self { whole: whole.size_limit(MAX_COMPILED_BYTES).build().map_err(invalid)?, anywhere })
     }
 
-    pub(crate) fn check(pattern: &str) -> Result<(), String> {
+    pub fn check(pattern: &str) -> Result<(), String> {
         Self::new(pattern).map(drop)
     }
 
-    pub(crate) fn matches(&self, text: &str) -> bool {
+    pub fn matches(&self, text: &str) -> bool {
         self.whole.is_match(text)
     }
 
-    pub(crate) fn replacement(&self, text: &str) -> Result<Replacement, &'static str> {
+    pub fn replacement(&self, text: &str) -> Result<Replacement, &'static str> {
         Replacement::parse(text, self.anywhere.capture_names())
     }
 
     /// The replaced text, if the expression matches all of it.
-    pub(crate) fn rewrite(&self, text: &str, replacement: &Replacement) -> Option<String> {
+    pub fn rewrite(&self, text: &str, replacement: &Replacement) -> Option<String> {
         self.matches(text).then(|| self.replace_first(text, replacement))
     }
 

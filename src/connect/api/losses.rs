@@ -20,16 +20,16 @@ const MAX_MESSAGE_BYTES: usize = 4 << 10;
 /// A stored format, in the status topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Loss {
+pub struct Loss {
     /// The task that reported it first.
-    pub(crate) task: u32,
+    pub task: u32,
     message: String,
     /// The last message that differed from the first.
     latest: Option<String>,
     /// When it was first stored. Release 0.5.0 stored no time.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) time_ms: Option<i64>,
-    pub(crate) is_dismissed: bool,
+    pub time_ms: Option<i64>,
+    pub is_dismissed: bool,
     /// The digests of the gaps at which a task has stopped. A dismissal accepts only these.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     gaps: BTreeSet<String>,
@@ -37,47 +37,47 @@ pub(crate) struct Loss {
 
 /// The gaps of one topic or table, at which a task stops until a user accepts their loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Gaps {
-    pub(crate) message: String,
+pub struct Gaps {
+    pub message: String,
     /// The [`loss_id`] of what identifies each gap.
-    pub(crate) digests: BTreeSet<String>,
+    pub digests: BTreeSet<String>,
 }
 
 /// The losses of one connector, by [`loss_id`].
-pub(crate) type Losses = BTreeMap<String, Loss>;
+pub type Losses = BTreeMap<String, Loss>;
 
 /// What users call the problem with this key. The key may contain a secret, or a shell's syntax.
-pub(crate) fn loss_id(key: &str) -> String {
+pub fn loss_id(key: &str) -> String {
     digest(&SHA256, key.as_bytes()).as_ref()[..5].iter().map(|it| format!("{it:02x}")).collect()
 }
 
 impl Loss {
     /// `None` if it is dismissed.
-    pub(crate) fn text(&self) -> Option<String> {
+    pub fn text(&self) -> Option<String> {
         let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
         let latest = self.latest.as_deref().map(|it| format!(" Most recently: {}", sentence(it)));
         (!self.is_dismissed).then(|| sentence(&self.message) + &latest.unwrap_or_default())
     }
 
     /// The [`text`](Self::text), and the command that dismisses it.
-    pub(crate) fn advice(&self, connector: &str, id: &str) -> Option<String> {
+    pub fn advice(&self, connector: &str, id: &str) -> Option<String> {
         let (text, name) = (self.text()?, shell_word(connector));
         let purpose =
             if self.stops_task() { "accept the loss and continue" } else { "dismiss this" };
         Some(format!("{text} To {purpose}, run: ottla connect problems {name} --dismiss {id}"))
     }
 
-    pub(crate) fn stops_task(&self) -> bool {
+    pub fn stops_task(&self) -> bool {
         !self.gaps.is_empty()
     }
 
     /// Whether a user has accepted all of `gaps`.
-    pub(crate) fn accepts(&self, gaps: &Gaps) -> bool {
+    pub fn accepts(&self, gaps: &Gaps) -> bool {
         self.is_dismissed && gaps.digests.is_subset(&self.gaps)
     }
 
     /// Returns whether the store must keep the loss, for a task that can meet it again.
-    pub(crate) fn dismiss(&mut self) -> bool {
+    pub fn dismiss(&mut self) -> bool {
         self.is_dismissed = true;
         self.stops_task()
     }
@@ -86,26 +86,26 @@ impl Loss {
 /// What a connector last saw of a topic. A stored format, in the status topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct KnownTopic {
+pub struct KnownTopic {
     /// The IDs of the cluster and the topic, as in the metadata of the group's offsets.
-    pub(crate) stamp: String,
+    pub stamp: String,
     /// Whether it has had another ID.
-    pub(crate) is_recreated: bool,
-    pub(crate) is_deleted: bool,
+    pub is_recreated: bool,
+    pub is_deleted: bool,
     /// That of partition 0, rounded down so that few elections change it.
-    pub(crate) leader_epoch: Option<i32>,
+    pub leader_epoch: Option<i32>,
     /// Whether a source writes to it. Like that source's offsets, it then outlasts the connector.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_output: bool,
+    pub is_output: bool,
 }
 
 /// By name.
-pub(crate) type KnownTopics = BTreeMap<String, KnownTopic>;
+pub type KnownTopics = BTreeMap<String, KnownTopic>;
 /// `None` forgets a topic.
-pub(crate) type TopicChanges = BTreeMap<String, Option<KnownTopic>>;
+pub type TopicChanges = BTreeMap<String, Option<KnownTopic>>;
 
 /// Where the losses of one task's connector are stored, and the topics whose deletion would be one.
-pub(crate) trait LossStore: Send + Sync {
+pub trait LossStore: Send + Sync {
     /// As this worker last read them. It must not block.
     fn losses(&self) -> Losses;
 
@@ -121,17 +121,17 @@ pub(crate) trait LossStore: Send + Sync {
 
 /// What plugins have reported, and the store lacks. Applying it twice equals applying it once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct LossChanges {
+pub struct LossChanges {
     /// The IDs of losses that are repaired.
-    pub(crate) resolved: BTreeSet<String>,
+    pub resolved: BTreeSet<String>,
     /// The first and the last message, by key.
-    pub(crate) raised: BTreeMap<String, [String; 2]>,
+    pub raised: BTreeMap<String, [String; 2]>,
     /// By key.
-    pub(crate) gaps: BTreeMap<String, Gaps>,
+    pub gaps: BTreeMap<String, Gaps>,
 }
 
 impl LossChanges {
-    pub(crate) fn raise(&mut self, key: &str, message: String) {
+    pub fn raise(&mut self, key: &str, message: String) {
         let fits = self.raised.len() < MAX_LOSSES || self.raised.contains_key(key);
         let key = if fits { key } else { OVERFLOW_KEY };
         match self.raised.get_mut(key) {
@@ -141,14 +141,14 @@ impl LossChanges {
         }
     }
 
-    pub(crate) fn resolve(&mut self, id: String) {
+    pub fn resolve(&mut self, id: String) {
         self.raised.retain(|key, _| loss_id(key) != id);
         self.gaps.retain(|key, _| loss_id(key) != id);
         self.resolved.insert(id);
     }
 
     /// Adds later changes, without their secrets.
-    pub(crate) fn append(&mut self, later: Self, redact: impl Fn(&str) -> String) {
+    pub fn append(&mut self, later: Self, redact: impl Fn(&str) -> String) {
         later.resolved.into_iter().for_each(|id| self.resolve(id));
         for (key, messages) in later.raised {
             messages.iter().for_each(|message| self.raise(&key, redact(message)));
@@ -158,7 +158,7 @@ impl LossChanges {
         }
     }
 
-    pub(crate) fn apply(&self, losses: &mut Losses, task: u32, now_ms: i64) {
+    pub fn apply(&self, losses: &mut Losses, task: u32, now_ms: i64) {
         losses.retain(|id, _| !self.resolved.contains(id));
         let blank = Loss { task, time_ms: Some(now_ms), ..Loss::default() };
         for (key, messages) in &self.raised {
@@ -211,7 +211,7 @@ fn add(losses: &mut Losses, key: &str, message: &str, blank: &Loss) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Report;
+    use crate::Report;
 
     /// Stores what the report has, passes it the dismissals, and returns what users see.
     fn sync(report: &Report, losses: &mut Losses) -> Vec<String> {

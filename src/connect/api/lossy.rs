@@ -9,7 +9,7 @@ use super::{Error, Importance, Key, KeyType, RawConfig, Result};
 
 /// A way to change a value so that its target can hold it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lossy {
+pub enum Lossy {
     /// A number loses digits. This never covers an overflow.
     RoundNumbers,
     /// A time loses a fraction of a second, or its time of day.
@@ -28,7 +28,7 @@ pub(crate) enum Lossy {
 
 impl Lossy {
     /// The mode in a config.
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         MODES[self as usize].1
     }
 }
@@ -45,13 +45,13 @@ const MODES: [(Lossy, &str); 7] = [
 
 /// The losses that a connector's config allows. The default allows none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct LossyModes([bool; MODES.len()]);
+pub struct LossyModes([bool; MODES.len()]);
 
 impl LossyModes {
-    pub(crate) const KEY: &str = "ottla.lossy.modes";
+    pub const KEY: &str = "ottla.lossy.modes";
 
     /// The key's definition, which every connector has.
-    pub(crate) fn key() -> Key {
+    pub fn key() -> Key {
         let doc = "The losses that the connector may cause. Without the matching one, a value that \
                    its target cannot hold makes a bad record.";
         Key::new(Self::KEY, KeyType::List, doc).importance(Importance::Medium).check(|list| {
@@ -63,22 +63,22 @@ impl LossyModes {
         })
     }
 
-    pub(crate) fn new(config: &RawConfig) -> Self {
+    pub fn new(config: &RawConfig) -> Self {
         Self(MODES.map(|(_, name)| Self::listed(config).any(|listed| listed == name)))
     }
 
     /// The names in the config's list.
-    pub(crate) fn listed(config: &RawConfig) -> impl Iterator<Item = &str> {
+    pub fn listed(config: &RawConfig) -> impl Iterator<Item = &str> {
         names(config.get(Self::KEY).map_or("", String::as_str))
     }
 
-    pub(crate) const fn allows(self, loss: Lossy) -> bool {
+    pub const fn allows(self, loss: Lossy) -> bool {
         self.0[loss as usize]
     }
 
     /// Returns the error of a bad record, unless the config allows `loss`. `cause` names the field
     /// and what it would lose. It must not quote the value, which may be hidden from its readers.
-    pub(crate) fn require(self, loss: Lossy, cause: impl Display) -> Result<()> {
+    pub fn require(self, loss: Lossy, cause: impl Display) -> Result<()> {
         if self.allows(loss) {
             return Ok(());
         }
@@ -92,7 +92,7 @@ fn names(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Makes a loss in a conversion a bad record, unless `modes` allow it.
-pub(crate) fn loss_rule(modes: LossyModes) -> LossRule {
+pub fn loss_rule(modes: LossyModes) -> LossRule {
     Box::new(move |loss, cause| {
         let mode = match loss {
             Loss::RoundedNumber => Lossy::RoundNumbers,
@@ -117,6 +117,22 @@ mod tests {
                     format!("x is lost; to accept that loss, add {name} to ottla.lossy.modes");
                 let expected = if loss == named { Ok(()) } else { Err(Error::Data(error)) };
                 assert_eq!(modes.require(loss, "x is lost"), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn each_loss_needs_its_own_mode() {
+        let all = [
+            (Loss::RoundedNumber, "round_numbers"),
+            (Loss::TruncatedTime, "truncate_times"),
+            (Loss::ReplacedText, "replace_text"),
+            (Loss::DroppedField, "drop_fields"),
+        ];
+        for (named, mode) in all {
+            let rule = loss_rule(LossyModes::new(&[(LossyModes::KEY.into(), mode.into())].into()));
+            for (loss, _) in all {
+                assert_eq!(rule(loss, "cause").is_ok(), loss == named, "{loss:?} {mode}");
             }
         }
     }

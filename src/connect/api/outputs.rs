@@ -19,22 +19,22 @@ struct Topics {
 
 /// Topics have the names that follow the transforms. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct OutputTopics(Arc<Mutex<Topics>>);
+pub struct OutputTopics(Arc<Mutex<Topics>>);
 
 impl OutputTopics {
-    pub(crate) fn add_deleted(&self, topic: String, table: String) {
+    pub fn add_deleted(&self, topic: String, table: String) {
         self.0.lock().deleted.insert(topic, table);
     }
 
     /// Passes each deleted topic and its table to `repair`, which returns whether it will repair that
     /// table. The task stops at any other deleted topic.
-    pub(crate) fn refill(&self, mut repair: impl FnMut(&str, &str) -> bool) {
+    pub fn refill(&self, mut repair: impl FnMut(&str, &str) -> bool) {
         let Topics { deleted, refilled, .. } = &mut *self.0.lock();
         let repaired = deleted.iter().filter(|(topic, table)| repair(topic, table));
         refilled.extend(repaired.map(|(topic, _)| topic.clone()));
     }
 
-    pub(crate) fn set_partitions(&self, topic: &str, count: usize) {
+    pub fn set_partitions(&self, topic: &str, count: usize) {
         let divided = &mut self.0.lock().divided;
         if count > 1 {
             divided.insert(topic.to_owned());
@@ -43,11 +43,11 @@ impl OutputTopics {
         }
     }
 
-    pub(crate) fn is_divided(&self, topic: &str) -> bool {
+    pub fn is_divided(&self, topic: &str) -> bool {
         self.0.lock().divided.contains(topic)
     }
 
-    pub(crate) fn is_refilled(&self, topic: &str) -> bool {
+    pub fn is_refilled(&self, topic: &str) -> bool {
         self.0.lock().refilled.contains(topic)
     }
 }

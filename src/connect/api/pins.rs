@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Result;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PinnedColumn {
+pub struct PinnedColumn {
     pub name: String,
     /// PostgreSQL's attribute number, which outlasts a rename. 0 if it is unknown.
     pub number: u16,
@@ -22,9 +22,37 @@ pub(crate) struct PinnedColumn {
     pub stamp: u32,
 }
 
+impl PinnedColumn {
+    /// The exposure of a column that the config does not hide.
+    pub const WHOLE: usize = usize::MAX;
+
+    /// `exposure` is how many characters the records have of a value.
+    pub fn new(name: &str, number: u16, exposure: usize) -> Self {
+        let visible_chars = (exposure < Self::WHOLE).then_some(exposure);
+        Self { name: name.to_owned(), number, visible_chars, stamp: 0 }
+    }
+
+    pub fn exposure(&self) -> usize {
+        self.visible_chars.unwrap_or(Self::WHOLE)
+    }
+
+    pub const fn is_hidden(&self) -> bool {
+        self.visible_chars.is_some()
+    }
+
+    /// Whether `later` is this column, and reveals no more. A published column needs no number,
+    /// because the numbers of the hidden ones show that it is none of them.
+    pub fn covers(&self, later: &Self) -> bool {
+        let lacks_number = self.number == 0 || later.number == 0;
+        self.name == later.name
+            && later.exposure() <= self.exposure()
+            && (self.number == later.number || lacks_number && !later.is_hidden())
+    }
+}
+
 /// A table's columns in their order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Layout {
+pub struct Layout {
     /// 0 on MySQL.
     pub oid: u32,
     pub columns: Vec<PinnedColumn>,
@@ -32,7 +60,7 @@ pub(crate) struct Layout {
 
 /// A partition whose rows are published under the name of a table above it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct PinnedPartition {
+pub struct PinnedPartition {
     pub name: String,
     pub oid: u32,
     /// Changes whenever it is attached. 0 if it is no longer below the table.
@@ -41,14 +69,14 @@ pub(crate) struct PinnedPartition {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Version {
+pub enum Version {
     Approved(Layout),
     /// Describes a logged statement. No earlier layout applies after it.
     Ended(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Proposal {
+pub struct Proposal {
     /// The serial of the version that it follows, or 0.
     pub after: u64,
     /// Continues a sentence after the table's name.
@@ -62,7 +90,7 @@ pub(crate) struct Proposal {
 /// What a connector may publish of one table. A stored format, in the status topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Pin {
+pub struct Pin {
     /// In the order of the database's log, from the last committed offset on. Each has a serial.
     pub versions: Vec<(u64, Version)>,
     pub last_serial: u64,
@@ -75,31 +103,31 @@ pub(crate) struct Pin {
 
 /// A digest of the UUID of a sink's table or index. It takes the place of an OID in a pin.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct TargetId(pub u32);
+pub struct TargetId(pub u32);
 
 impl TargetId {
-    pub(crate) fn new(uuid: &str) -> Self {
+    pub fn new(uuid: &str) -> Self {
         let hash = digest(&SHA256, uuid.as_bytes());
         Self(hash.as_ref()[..4].iter().fold(0, |id, byte| id << 8 | u32::from(*byte)))
     }
 
-    pub(crate) fn in_pin(pin: &Pin) -> Option<Self> {
+    pub fn in_pin(pin: &Pin) -> Option<Self> {
         Some(Self(pin.versions.last()?.1.layout()?.oid))
     }
 
-    pub(crate) fn to_pin(self, serial: u64) -> Pin {
+    pub fn to_pin(self, serial: u64) -> Pin {
         let version = Version::Approved(Layout { oid: self.0, columns: Vec::new() });
         Pin { versions: vec![(serial, version)], last_serial: serial, ..Pin::default() }
     }
 }
 
 /// By `schema.table`.
-pub(crate) type Pins = BTreeMap<String, Pin>;
+pub type Pins = BTreeMap<String, Pin>;
 /// `None` removes a pin.
-pub(crate) type PinChanges = BTreeMap<String, Option<Pin>>;
+pub type PinChanges = BTreeMap<String, Option<Pin>>;
 
 impl Version {
-    pub(crate) const fn layout(&self) -> Option<&Layout> {
+    pub const fn layout(&self) -> Option<&Layout> {
         match self {
             Self::Approved(layout) => Some(layout),
             Self::Ended(_) => None,
@@ -108,11 +136,11 @@ impl Version {
 }
 
 impl Pin {
-    pub(crate) fn digest(&self) -> String {
+    pub fn digest(&self) -> String {
         json_digest(self)
     }
 
-    pub(crate) fn position(&self, serial: u64) -> Option<usize> {
+    pub fn position(&self, serial: u64) -> Option<usize> {
         self.versions.iter().position(|(own, _)| *own == serial)
     }
 }
@@ -124,14 +152,14 @@ fn json_digest(value: &impl Serialize) -> String {
 
 /// A connector's proposals, as the REST API shows them.
 #[derive(Debug, Serialize)]
-pub(crate) struct Review {
+pub struct Review {
     /// Identifies exactly these proposals. `None` if there are none.
     pub digest: Option<String>,
     pub tables: Vec<ReviewedTable>,
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct ReviewedTable {
+pub struct ReviewedTable {
     pub table: String,
     pub reason: String,
     pub approved: Option<Layout>,
@@ -142,7 +170,7 @@ pub(crate) struct ReviewedTable {
 }
 
 impl Review {
-    pub(crate) fn new(pins: &Pins) -> Self {
+    pub fn new(pins: &Pins) -> Self {
         let describe = |(table, pin): (&String, &Pin)| {
             let Proposal { after, reason, layout, partitions } = pin.proposal.clone()?;
             let earlier = &pin.versions[..pin.position(after).map_or(0, |index| index + 1)];
@@ -162,7 +190,7 @@ impl Review {
 }
 
 /// Where the pins of one connector are stored.
-pub(crate) trait PinStore: Send + Sync {
+pub trait PinStore: Send + Sync {
     /// Includes every change that is durable.
     fn load(&self) -> BoxFuture<'_, Result<Pins>>;
 

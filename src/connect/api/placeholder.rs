@@ -2,12 +2,12 @@
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 
-use crate::api::Value;
+use crate::Value;
 
 /// That of `ottla connect mirror`. A further sink on its topics must not store it as a value.
 const OF_MIRRORS: &str = "\0ottla_unavailable_value";
 
-pub(crate) struct Placeholder {
+pub struct Placeholder {
     bytes: Vec<u8>,
     text: String,
     /// The form of an hstore that is mapped to JSON.
@@ -28,7 +28,7 @@ impl Default for Placeholder {
 
 impl Placeholder {
     /// `setting` is text, or `hex:` and pairs of hexadecimal digits.
-    pub(crate) fn new(setting: &str) -> Result<Self, String> {
+    pub fn new(setting: &str) -> Result<Self, String> {
         let bytes = setting.strip_prefix("hex:").map_or_else(|| Some(setting.into()), from_hex);
         let bytes = bytes.filter(|bytes| !bytes.is_empty());
         let bytes = bytes.ok_or("Expected pairs of hexadecimal digits after hex:")?;
@@ -50,7 +50,7 @@ impl Placeholder {
     }
 
     /// Whether it matches a value without a schema, in which bytes have become text.
-    pub(crate) fn matches_untyped(&self, value: &Value) -> bool {
+    pub fn matches_untyped(&self, value: &Value) -> bool {
         let text = match value {
             Value::Array(elements) if elements.len() == 1 => elements[0].as_str(),
             _ => value.as_str(),
@@ -58,7 +58,7 @@ impl Placeholder {
         self.all().any(|it| text == Some(&it.base64) || it.equals(value))
     }
 
-    pub(crate) fn matches(&self, value: &Value) -> bool {
+    pub fn matches(&self, value: &Value) -> bool {
         self.all().any(|it| it.equals(value))
     }
 
@@ -89,7 +89,7 @@ impl Placeholder {
     }
 }
 
-pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
+pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     (0..text.len())
         .step_by(2)
         .map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok())

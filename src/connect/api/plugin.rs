@@ -18,7 +18,7 @@ use super::{
 
 /// What a task starts with.
 #[derive(Clone)]
-pub(crate) struct TaskContext {
+pub struct TaskContext {
     pub id: TaskId,
     /// The connector's config, overlaid with this task's keys.
     pub config: Config,
@@ -31,10 +31,10 @@ pub(crate) struct TaskContext {
     pub outputs: OutputTopics,
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl TaskContext {
     /// A context whose report and pins no runtime stores.
-    pub(crate) fn unstored(id: TaskId, config: Config, environment: Environment) -> Self {
+    pub fn unstored(id: TaskId, config: Config, environment: Environment) -> Self {
         let pins = Arc::new(parking_lot::Mutex::new(super::Pins::new()));
         Self {
             id,
@@ -49,7 +49,7 @@ impl TaskContext {
 
 /// A key whose default differs from that of the product whose keys the connector takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ChangedDefault {
+pub struct ChangedDefault {
     pub key: &'static str,
     /// The other product's default, which release 0.5.0 also had. For `ottla.lossy.modes`, it is one
     /// mode, which applies beside those that a config lists.
@@ -62,15 +62,15 @@ pub(crate) struct ChangedDefault {
 }
 
 /// The key under which a task's config lists the keys that retain their former default.
-pub(crate) const RETAINED_KEYS: &str = "ottla.retained.defaults";
+pub const RETAINED_KEYS: &str = "ottla.retained.defaults";
 
 /// Whether `key` retains its former default, so that its value is not the user's choice.
-pub(crate) fn is_retained(config: &RawConfig, key: &str) -> bool {
+pub fn is_retained(config: &RawConfig, key: &str) -> bool {
     config.get(RETAINED_KEYS).is_some_and(|list| list.split(',').any(|listed| listed.trim() == key))
 }
 
 /// What sources and sinks have in common. Implementations hold no state.
-pub(crate) trait Connector: Send + Sync {
+pub trait Connector: Send + Sync {
     /// The class name, followed by its aliases. The simple name is accepted without being listed.
     fn classes(&self) -> &'static [&'static str];
 
@@ -110,7 +110,7 @@ pub(crate) trait Connector: Send + Sync {
     }
 }
 
-pub(crate) trait SourceConnector: Connector {
+pub trait SourceConnector: Connector {
     /// Whether a task resumes exactly after the offsets of any batch.
     fn supports_exactly_once(&self, config: &Config) -> bool;
 
@@ -141,7 +141,7 @@ pub(crate) trait SourceConnector: Connector {
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>>;
 }
 
-pub(crate) trait SourceTask: Send {
+pub trait SourceTask: Send {
     /// Returns a bounded batch, or an empty one after at most about 500 ms without data. The
     /// runtime never cancels a poll and then polls again.
     fn poll(&mut self) -> BoxFuture<'_, Result<SourceBatch>>;
@@ -157,7 +157,7 @@ pub(crate) trait SourceTask: Send {
     }
 }
 
-pub(crate) trait SinkConnector: Connector {
+pub trait SinkConnector: Connector {
     /// Starts a task. A sink that stores its own offsets checks them against `history`.
     fn start(
         &self,
@@ -232,7 +232,7 @@ pub(crate) trait SinkConnector: Connector {
 
 /// A record that a sink cannot store, and has skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Rejected {
+pub struct Rejected {
     pub origin: Origin,
     pub error: Error,
 }
@@ -240,7 +240,7 @@ pub(crate) struct Rejected {
 /// How a sink treats the stand-in for an unchanged TOAST value. To resolve one is to keep the value
 /// that the destination has, or else to reject the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnUnchanged {
+pub enum OnUnchanged {
     /// It stores what it receives, so the runtime rejects the record.
     Stores,
     /// It resolves the top-level fields of a value.
@@ -251,7 +251,7 @@ pub(crate) enum OnUnchanged {
 
 /// How a sink treats a snapshot that is meant to replace a table's copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnRepair {
+pub enum OnRepair {
     /// The destination is a log of events. The sink receives no markers.
     Appends,
     /// The destination has one row for each key, and keeps those that the snapshot lacks. The sink
@@ -263,7 +263,7 @@ pub(crate) enum OnRepair {
 
 /// A topic whose table needs an operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FailedTopic {
+pub struct FailedTopic {
     /// The consumed topic, as in [`Origin`].
     pub topic: Arc<str>,
     /// States the cause and the remedy.
@@ -272,10 +272,9 @@ pub(crate) struct FailedTopic {
 
 /// The runtime responds to each request after a new heartbeat: with an error, unless the task still
 /// owns its partitions.
-pub(crate) type OwnershipChecks =
-    tokio::sync::mpsc::Sender<tokio::sync::oneshot::Sender<Result<()>>>;
+pub type OwnershipChecks = tokio::sync::mpsc::Sender<tokio::sync::oneshot::Sender<Result<()>>>;
 
-pub(crate) trait SinkTask: Send {
+pub trait SinkTask: Send {
     /// Receives the current ID of a topic before [`open`](Self::open), if the cluster reports one.
     /// A sink that tracks its own progress needs it to recognize a topic that was created again.
     fn identify_topic(&mut self, _topic: &str, _id: TopicId) {}
@@ -360,14 +359,14 @@ pub(crate) trait SinkTask: Send {
 
 /// What a transform does with the rows of one topic, and so with a repair's [markers](super::Marker).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Route {
+pub enum Route {
     To(Arc<str>),
     Dropped,
     /// The new topic depends on each record, or is meant for the rows of several tables.
     Mixed,
 }
 
-pub(crate) trait Transform: Send {
+pub trait Transform: Send {
     /// Returns the changed record, or `None` to drop it.
     fn apply(&mut self, record: Record) -> Result<Option<Record>>;
 
@@ -388,7 +387,7 @@ pub(crate) trait Transform: Send {
     }
 }
 
-pub(crate) trait Predicate: Send {
+pub trait Predicate: Send {
     fn test(&self, record: &Record) -> bool;
 
     /// The result for every row in a snapshot of `topic`, or `None` if it depends on the row.
@@ -398,14 +397,14 @@ pub(crate) trait Predicate: Send {
 }
 
 #[derive(Clone)]
-pub(crate) enum ConnectorKind {
+pub enum ConnectorKind {
     Source(Arc<dyn SourceConnector>),
     Sink(Arc<dyn SinkConnector>),
 }
 
 impl ConnectorKind {
     #[must_use]
-    pub(crate) fn connector(&self) -> &dyn Connector {
+    pub fn connector(&self) -> &dyn Connector {
         match self {
             Self::Source(source) => &**source,
             Self::Sink(sink) => &**sink,
@@ -413,7 +412,7 @@ impl ConnectorKind {
     }
 
     #[must_use]
-    pub(crate) fn capture(&self) -> Option<&dyn Capture> {
+    pub fn capture(&self) -> Option<&dyn Capture> {
         match self {
             Self::Source(source) => source.capture(),
             Self::Sink(_) => None,
@@ -422,7 +421,7 @@ impl ConnectorKind {
 
     /// The capture, if `config` sets `ottla.exact.copy`. The rest of `config` may be invalid.
     #[must_use]
-    pub(crate) fn exact_capture(&self, config: &RawConfig) -> Option<&dyn Capture> {
+    pub fn exact_capture(&self, config: &RawConfig) -> Option<&dyn Capture> {
         let is_exact = config.get("ottla.exact.copy")?.trim().eq_ignore_ascii_case("true");
         self.capture().filter(|_| is_exact)
     }
@@ -431,31 +430,31 @@ impl ConnectorKind {
 /// The plugins of a worker.
 #[derive(Default)]
 pub struct Catalog {
-    pub(crate) connectors: Vec<ConnectorKind>,
-    pub(crate) converters: Vec<Plugin<dyn Converter>>,
-    pub(crate) transforms: Vec<Plugin<dyn Transform>>,
-    pub(crate) predicates: Vec<Plugin<dyn Predicate>>,
+    pub connectors: Vec<ConnectorKind>,
+    pub converters: Vec<Plugin<dyn Converter>>,
+    pub transforms: Vec<Plugin<dyn Transform>>,
+    pub predicates: Vec<Plugin<dyn Predicate>>,
 }
 
 impl Catalog {
     /// Finds a connector by its class, its simple name, or that name without `Connector`.
     #[must_use]
-    pub(crate) fn connector(&self, name: &str) -> Option<&ConnectorKind> {
+    pub fn connector(&self, name: &str) -> Option<&ConnectorKind> {
         self.connectors.iter().find(|kind| is_named(kind.connector().classes(), name, "Connector"))
     }
 
     #[must_use]
-    pub(crate) fn converter(&self, name: &str) -> Option<&Plugin<dyn Converter>> {
+    pub fn converter(&self, name: &str) -> Option<&Plugin<dyn Converter>> {
         self.converters.iter().find(|plugin| is_named(plugin.classes, name, "Converter"))
     }
 
     #[must_use]
-    pub(crate) fn transform(&self, name: &str) -> Option<&Plugin<dyn Transform>> {
+    pub fn transform(&self, name: &str) -> Option<&Plugin<dyn Transform>> {
         self.transforms.iter().find(|plugin| is_named(plugin.classes, name, "Transformation"))
     }
 
     #[must_use]
-    pub(crate) fn predicate(&self, name: &str) -> Option<&Plugin<dyn Predicate>> {
+    pub fn predicate(&self, name: &str) -> Option<&Plugin<dyn Predicate>> {
         self.predicates.iter().find(|plugin| is_named(plugin.classes, name, "Predicate"))
     }
 }

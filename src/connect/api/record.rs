@@ -9,13 +9,13 @@ use serde_json::{Map, Value as Json};
 use super::{Data, Error, Schema, Type, Value};
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Header {
+pub struct Header {
     pub name: Arc<str>,
     pub data: Data,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Record {
+pub struct Record {
     pub topic: Arc<str>,
     /// A source leaves it empty to partition by key.
     pub partition: Option<i32>,
@@ -29,14 +29,14 @@ pub(crate) struct Record {
 
 impl Record {
     /// The record that a source emits once, and that a sink receives from each partition.
-    pub(crate) fn from_marker(marker: &Marker, topic: Arc<str>) -> Self {
+    pub fn from_marker(marker: &Marker, topic: Arc<str>) -> Self {
         let data = Data::new(Schema::new(Type::String), marker.to_text().as_str().into());
         let header = Header { name: REPAIR_HEADER.into(), data };
         Self { topic, headers: vec![header], ..Self::default() }
     }
 
     /// The inverse of [`from_marker`](Self::from_marker). `None` for any other record.
-    pub(crate) fn marker(&self) -> Option<Marker> {
+    pub fn marker(&self) -> Option<Marker> {
         if !(self.value.value.is_null() && self.key.value.is_null()) {
             return None;
         }
@@ -46,7 +46,7 @@ impl Record {
 }
 
 /// The fields of a struct, or the entries of a map that have string keys.
-pub(crate) fn field_values(data: &Data) -> impl Iterator<Item = (&str, &Value)> {
+pub fn field_values(data: &Data) -> impl Iterator<Item = (&str, &Value)> {
     let (values, entries) = match &data.value {
         Value::Struct(values) => (&values[..], &[][..]),
         Value::Map(entries) => (&[][..], &entries[..]),
@@ -58,46 +58,46 @@ pub(crate) fn field_values(data: &Data) -> impl Iterator<Item = (&str, &Value)> 
 
 /// The position of a consumed record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Origin {
+pub struct Origin {
     pub partition: Partition,
     pub offset: i64,
 }
 
 /// A converted and transformed record for a sink.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct SinkRecord {
+pub struct SinkRecord {
     pub origin: Origin,
     pub record: Record,
 }
 
 /// The next offset to consume, by partition.
-pub(crate) type SinkOffsets = BTreeMap<Partition, i64>;
+pub type SinkOffsets = BTreeMap<Partition, i64>;
 
 /// A stream in the external system, such as `{"server": "shop"}`, as JSON with sorted keys.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SourcePartition(Arc<str>);
+pub struct SourcePartition(Arc<str>);
 
 impl SourcePartition {
     /// `fields` is a JSON object.
     #[must_use]
-    pub(crate) fn new(fields: &Json) -> Self {
+    pub fn new(fields: &Json) -> Self {
         Self(fields.to_string().into())
     }
 
     #[must_use]
-    pub(crate) fn to_json(&self) -> Json {
+    pub fn to_json(&self) -> Json {
         serde_json::from_str(&self.0).unwrap_or_default()
     }
 }
 
 /// A position in a [`SourcePartition`], with primitive values.
-pub(crate) type SourceOffset = Map<String, Json>;
+pub type SourceOffset = Map<String, Json>;
 
-pub(crate) type SourceOffsets = BTreeMap<SourcePartition, SourceOffset>;
+pub type SourceOffsets = BTreeMap<SourcePartition, SourceOffset>;
 
 /// A row or line for which a source cannot create an exact record.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct BadRecord {
+pub struct BadRecord {
     /// Identifies it without its values, such as "the row of table shop.orders at LSN 0/16B3748".
     pub description: String,
     /// An [`Error::Data`].
@@ -106,7 +106,7 @@ pub(crate) struct BadRecord {
 
 /// The result of one poll.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct SourceBatch {
+pub struct SourceBatch {
     pub records: Vec<Record>,
     /// What `offsets` pass without a record. Unless `errors.tolerance` skips them, the task fails
     /// without writing any of this batch.

@@ -15,16 +15,16 @@ use tokio::time::Instant;
 use super::{Error, Gaps, LossChanges, Losses, Result, loss_id};
 
 /// Starts each problem in a trace. The console and the CLI tell problems from errors by it.
-pub(crate) const PROBLEM_PREFIX: &str = "Problem: ";
+pub const PROBLEM_PREFIX: &str = "Problem: ";
 
 /// The progress of a sink whose rows become visible in commits.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Commits {
-    pub(crate) count: u64,
-    pub(crate) rows: u64,
-    pub(crate) pending_rows: u64,
+pub struct Commits {
+    pub count: u64,
+    pub rows: u64,
+    pub pending_rows: u64,
     /// When the sink received the oldest pending row.
-    pub(crate) pending_since: Option<Instant>,
+    pub pending_since: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -44,30 +44,30 @@ struct Entries {
 ///
 /// A reason is a metric's label in snake case, such as `tombstone`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Report(Arc<Mutex<Entries>>);
+pub struct Report(Arc<Mutex<Entries>>);
 
 impl Report {
     /// Shows `message` until the problem with this key is cleared or replaced, or the task stops.
     /// The message states the cause and the fix.
-    pub(crate) fn set_problem(&self, key: &str, message: impl Into<String>) {
+    pub fn set_problem(&self, key: &str, message: impl Into<String>) {
         self.0.lock().problems.insert(key.to_owned(), message.into());
     }
 
     /// Like [`set_problem`](Self::set_problem), for a state that the next run finds in its offsets.
     /// It stays visible while the task is failed or paused.
-    pub(crate) fn set_standing_problem(&self, key: &str, message: String) {
+    pub fn set_standing_problem(&self, key: &str, message: String) {
         let entries = &mut *self.0.lock();
         entries.problems.insert(key.to_owned(), message);
         entries.standing.insert(key.to_owned());
     }
 
-    pub(crate) fn is_standing(&self, key: &str) -> bool {
+    pub fn is_standing(&self, key: &str) -> bool {
         self.0.lock().standing.contains(key)
     }
 
     /// Reports that data is missing or wrong. The problem stays until a user dismisses it. Of the
     /// messages with one key, the first and the last are kept, so the key should name the object.
-    pub(crate) fn set_past_problem(&self, key: &str, message: String) {
+    pub fn set_past_problem(&self, key: &str, message: String) {
         self.0.lock().loss_changes.raise(key, message);
     }
 
@@ -78,12 +78,7 @@ impl Report {
     /// task meets that gap, and differs for a later one, such as a partition with its first missing
     /// offset. An acceptance lasts until other gaps replace it, or the problem is resolved.
     /// `message` states what is missing, and how to repair it.
-    pub(crate) fn stop_at_gaps(
-        &self,
-        key: &str,
-        gaps: &[impl AsRef<str>],
-        message: String,
-    ) -> Result<()> {
+    pub fn stop_at_gaps(&self, key: &str, gaps: &[impl AsRef<str>], message: String) -> Result<()> {
         let digests = gaps.iter().map(|gap| loss_id(gap.as_ref())).collect();
         let gaps = Gaps { message, digests };
         let entries = &mut *self.0.lock();
@@ -96,13 +91,13 @@ impl Report {
     }
 
     /// Whether [`stop_at_gaps`](Self::stop_at_gaps) would pass this gap.
-    pub(crate) fn is_accepted(&self, key: &str, gap: &str) -> bool {
+    pub fn is_accepted(&self, key: &str, gap: &str) -> bool {
         let gaps = Gaps { message: String::new(), digests: [loss_id(gap)].into() };
         self.0.lock().losses.get(&loss_id(key)).is_some_and(|loss| loss.accepts(&gaps))
     }
 
     /// Whether this or an earlier run of any task has raised the problem, and it is still open.
-    pub(crate) fn is_stopped_at(&self, key: &str) -> bool {
+    pub fn is_stopped_at(&self, key: &str) -> bool {
         let Entries { losses, loss_changes, .. } = &*self.0.lock();
         let is_stored = || {
             let id = loss_id(key);
@@ -113,24 +108,24 @@ impl Report {
     }
 
     /// Withdraws a past problem, or an acceptance of gaps, because it no longer applies.
-    pub(crate) fn resolve_past_problem(&self, key: &str) {
+    pub fn resolve_past_problem(&self, key: &str) {
         self.0.lock().loss_changes.resolve(loss_id(key));
     }
 
     /// Whether any run or task of the connector has stored this past problem, and it is not dismissed.
-    pub(crate) fn has_past_problem(&self, key: &str) -> bool {
+    pub fn has_past_problem(&self, key: &str) -> bool {
         let losses = &self.0.lock().losses;
         !losses.is_empty() && losses.get(&loss_id(key)).is_some_and(|loss| !loss.is_dismissed)
     }
 
     /// When this past problem was stored, unless it is dismissed.
-    pub(crate) fn past_problem_time_ms(&self, key: &str) -> Option<i64> {
+    pub fn past_problem_time_ms(&self, key: &str) -> Option<i64> {
         self.0.lock().losses.get(&loss_id(key)).filter(|loss| !loss.is_dismissed)?.time_ms
     }
 
     /// Raises a past problem that an earlier release kept in an offset or a table, unless the store
     /// already has it, dismissed or not.
-    pub(crate) fn import_past_problem(&self, key: &str, message: String) {
+    pub fn import_past_problem(&self, key: &str, message: String) {
         let entries = &mut *self.0.lock();
         if !entries.losses.contains_key(&loss_id(key)) {
             entries.loss_changes.raise(key, message);
@@ -138,22 +133,22 @@ impl Report {
     }
 
     /// Passes on the stored losses.
-    pub(crate) fn offer_losses(&self, losses: &Losses) {
+    pub fn offer_losses(&self, losses: &Losses) {
         self.0.lock().losses.clone_from(losses);
     }
 
-    pub(crate) fn take_loss_changes(&self) -> LossChanges {
+    pub fn take_loss_changes(&self) -> LossChanges {
         std::mem::take(&mut self.0.lock().loss_changes)
     }
 
-    pub(crate) fn clear_problem(&self, key: &str) {
+    pub fn clear_problem(&self, key: &str) {
         let entries = &mut *self.0.lock();
         entries.problems.remove(key);
         entries.standing.remove(key);
     }
 
     /// Counts records that the plugin did not deliver.
-    pub(crate) fn add_skipped(&self, reason: &'static str, count: u64) {
+    pub fn add_skipped(&self, reason: &'static str, count: u64) {
         if count > 0 {
             let skipped = &mut self.0.lock().skipped;
             let total = skipped.entry(reason).or_default();
@@ -162,17 +157,17 @@ impl Report {
     }
 
     /// Replaces the totals of this run.
-    pub(crate) fn set_commits(&self, commits: Commits) {
+    pub fn set_commits(&self, commits: Commits) {
         self.0.lock().commits = Some(commits);
     }
 
-    pub(crate) fn commits(&self) -> Option<Commits> {
+    pub fn commits(&self) -> Option<Commits> {
         self.0.lock().commits
     }
 
     /// The message of each problem by key, except the past ones that the runtime has taken.
     #[must_use]
-    pub(crate) fn problems(&self) -> BTreeMap<String, String> {
+    pub fn problems(&self) -> BTreeMap<String, String> {
         let Entries { problems, loss_changes, .. } = &*self.0.lock();
         let raised = loss_changes.raised.iter().map(|(key, [_, last])| (key, last));
         let gaps = loss_changes.gaps.iter().map(|(key, gaps)| (key, &gaps.message));
@@ -181,26 +176,26 @@ impl Report {
     }
 
     /// The problems that are not about lost data.
-    pub(crate) fn current_problems(&self) -> BTreeMap<String, String> {
+    pub fn current_problems(&self) -> BTreeMap<String, String> {
         self.0.lock().problems.clone()
     }
 
     /// The total of skipped records, by reason.
     #[must_use]
-    pub(crate) fn skipped(&self) -> BTreeMap<&'static str, u64> {
+    pub fn skipped(&self) -> BTreeMap<&'static str, u64> {
         self.0.lock().skipped.clone()
     }
 
     /// The total of skipped records of all reasons.
-    pub(crate) fn skipped_total(&self) -> u64 {
+    pub fn skipped_total(&self) -> u64 {
         self.0.lock().skipped.values().fold(0, |sum, count| sum.saturating_add(*count))
     }
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl Report {
     /// Does what the runtime does when a user dismisses every problem.
-    pub(crate) fn dismiss_all(&self) {
+    pub fn dismiss_all(&self) {
         let mut losses = Losses::new();
         self.take_loss_changes().apply(&mut losses, 0, 0);
         losses.retain(|_, loss| loss.dismiss());
@@ -208,7 +203,7 @@ impl Report {
     }
 
     /// Does what the runtime does when this report's run follows that of `earlier`.
-    pub(crate) fn follow(&self, earlier: &Self) {
+    pub fn follow(&self, earlier: &Self) {
         let mut losses = Losses::new();
         earlier.take_loss_changes().apply(&mut losses, 0, 0);
         self.offer_losses(&losses);

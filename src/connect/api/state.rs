@@ -25,7 +25,7 @@ impl fmt::Display for TaskId {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub(crate) enum TargetState {
+pub enum TargetState {
     #[default]
     Started,
     Paused,
@@ -34,7 +34,7 @@ pub(crate) enum TargetState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub(crate) enum RunState {
+pub enum RunState {
     Unassigned,
     Running,
     Paused,
@@ -45,7 +45,7 @@ pub(crate) enum RunState {
 
 /// The status of a connector or a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Status {
+pub struct Status {
     pub state: RunState,
     pub worker_id: String,
     /// The error of a failure, or the error that a running task is retrying after.
@@ -55,7 +55,7 @@ pub(crate) struct Status {
 
 /// A connector's config as the config topic holds it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StoredConfig {
+pub struct StoredConfig {
     /// What the REST API returns: literal secrets are masked, and provider references unresolved.
     pub properties: RawConfig,
     /// The encrypted values of the masked keys.
@@ -72,7 +72,7 @@ pub(crate) struct StoredConfig {
 
 /// A connector's config with its secrets, and its access to the cluster.
 #[derive(Clone)]
-pub(crate) struct Prepared {
+pub struct Prepared {
     /// Includes the worker's default converters, if the connector names none.
     pub config: RawConfig,
     pub clients: Arc<dyn Clients>,
@@ -81,7 +81,7 @@ pub(crate) struct Prepared {
 }
 
 /// Decrypts and resolves stored configs. Called whenever a connector or a task starts.
-pub(crate) trait Preparer: Send + Sync {
+pub trait Preparer: Send + Sync {
     fn prepare<'a>(
         &'a self,
         connector: &'a str,

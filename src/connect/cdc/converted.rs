@@ -7,6 +7,7 @@ use axum::{
     extract::State,
     http::{Method, StatusCode, Uri},
 };
+use ottla_connect_api::{loss_rule, *};
 use ottla_core::base::SystemClock;
 use ottla_data::converter::{find, plugins};
 use parking_lot::Mutex;
@@ -14,7 +15,6 @@ use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 
 use super::testing::after;
-use crate::api::{loss_rule, *};
 
 const JSON: &str = "JsonConverter";
 

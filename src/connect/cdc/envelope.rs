@@ -3,15 +3,15 @@
 use std::{fmt::Display, sync::Arc};
 
 use indexmap::IndexMap;
+use ottla_connect_api::{
+    BadRecord, Data, Error, Field, Header, Record, Report, Result, Schema, SchemaRef, Type, Value,
+};
 use ottla_core::security::random_bytes;
 
 use super::{
     repair::Repairs,
     settings::Common,
     values::{named, optional, required},
-};
-use crate::api::{
-    BadRecord, Data, Error, Field, Header, Record, Report, Result, Schema, SchemaRef, Type, Value,
 };
 
 /// The release of Debezium whose format the records have.

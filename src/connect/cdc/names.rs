@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_connect_api::{Error, Field, Schema, SourcePartition, Type};
 use ottla_core::base::java_regex;
 use regex::Regex;
 
 use super::settings::Common;
-pub(super) use crate::api::Adjustment;
-use crate::api::{Error, Field, Schema, SourcePartition, Type};
+pub(super) use ottla_connect_api::Adjustment;
 
 pub(super) const MAX_TOPIC_CHARS: usize = 249;
 

@@ -1,8 +1,8 @@
-//! What both connectors need to list and read their tables, as a [`Capture`](crate::api::Capture).
+//! What both connectors need to list and read their tables, as a [`Capture`](ottla_connect_api::Capture).
 
 use std::time::Duration;
 
-use crate::api::SourcePartition;
+use ottla_connect_api::SourcePartition;
 
 /// The longest wait for a batch of a reading.
 pub(super) const BATCH_TIMEOUT: Duration = Duration::from_millis(500);

@@ -6,11 +6,11 @@ use std::{
     sync::Arc,
 };
 
+use ottla_connect_api::*;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
 use super::{mysql::MySqlConnector, settings::Common};
-use crate::api::*;
 
 /// Bounds the polls of a test that waits for something, so that a bug fails instead of hanging.
 pub(super) const MAX_POLLS: usize = 240;

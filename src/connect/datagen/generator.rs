@@ -3,9 +3,9 @@
 use std::{ops::Range, sync::Arc};
 
 use bigdecimal::num_bigint::BigInt;
+use ottla_connect_api::Value;
 
 use super::pattern::Pattern;
-use crate::api::Value;
 
 /// SplitMix64. Unlike the generators of `rand`, its output never changes with a release.
 #[derive(Debug, Clone, Copy)]

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
+use ottla_connect_api::{Field, Schema, SchemaRef, Type, Value, logical};
 use serde_json::{Map, Value as Json};
 
 use super::{
@@ -11,7 +12,6 @@ use super::{
     ignored::Ignored,
     pattern::Pattern,
 };
-use crate::api::{Field, Schema, SchemaRef, Type, Value, logical};
 
 pub(super) const ARGUMENTS: &str = "arg.properties";
 const UUID: &str = "[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}";

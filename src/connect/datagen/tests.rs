@@ -1,9 +1,9 @@
 //! Tests of the data generator.
 
+use ottla_connect_api::{TaskId, Value};
 use ottla_core::base::TokioClock;
 
 use super::{pattern::Pattern, *};
-use crate::api::{TaskId, Value};
 
 fn config(keys: &[(&str, &str)]) -> Config {
     let keys = keys.iter().chain(&[("kafka.topic", "t")]);

@@ -6,15 +6,15 @@ use std::{
     io::Write as _,
 };
 
+use ottla_connect_api::{
+    Config, Error, Lossy, LossyModes, Origin, Problem, Record, Result, SinkRecord, Value,
+    headers::SEND_UNCHANGED, placeholder::Placeholder,
+};
 use ottla_data::converter::json::write_string;
 
 use super::{
     document::{self, TIMESTAMP, Writer},
     keys::{ON_NULL, TIMESTAMP_FIELDS, VERSION_HEADER},
-};
-use crate::api::{
-    Config, Error, Lossy, LossyModes, Origin, Problem, Record, Result, SinkRecord, Value,
-    headers::SEND_UNCHANGED, placeholder::Placeholder,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

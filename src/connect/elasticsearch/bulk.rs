@@ -6,6 +6,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use ottla_connect_api::{Config, Error, OwnershipChecks, Result};
 use reqwest::Method;
 use tokio::sync::oneshot;
 
@@ -16,7 +17,6 @@ use super::{
     response::{Outcome, Reply},
     upserts::Upserts,
 };
-use crate::api::{Config, Error, OwnershipChecks, Result};
 
 /// Fewer actions are not worth a request of their own.
 const MIN_LANE_ACTIONS: usize = 200;

@@ -9,6 +9,8 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
+use ottla_connect_api::{Config, Error, Problem, Result, Sandbox};
+use ottla_connect_http::{self as http, Retries};
 use ottla_core::base::run_blocking_inline;
 use parking_lot::Mutex;
 use reqwest::{
@@ -21,10 +23,6 @@ use tokio::time::Instant;
 use super::{
     keys::{self, PROTOCOL, URL},
     response::Response,
-};
-use crate::{
-    api::{Config, Error, Problem, Result, Sandbox},
-    http::{self, Retries},
 };
 
 const MAX_RESPONSE_BYTES: usize = 64 << 20;

@@ -1,11 +1,10 @@
 //! Writes a record's value as a document, and its key as an ID. No I/O.
 
-use ottla_data::converter::json::{self, DecimalFormat, Style};
-
-use crate::api::{
+use ottla_connect_api::{
     Data, Error, Header, MAX_DEPTH, Result, Schema, Type, Value, headers::unavailable_field,
     logical, placeholder::Placeholder,
 };
+use ottla_data::converter::json::{self, DecimalFormat, Style};
 
 pub(super) const TIMESTAMP: &str = "@timestamp";
 const MAX_ID_BYTES: usize = 512;

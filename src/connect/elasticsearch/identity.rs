@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{PinChanges, PinStore, Result, TargetId};
 use ottla_service::rest::escape;
 use reqwest::{Method, StatusCode};
 
 use super::{client::Client, target::Targets};
-use crate::api::{PinChanges, PinStore, Result, TargetId};
 
 /// A router can create names without end. Beyond this many, the oldest pins are removed.
 const MAX_PINS: usize = if cfg!(test) { 4 } else { 4096 };
@@ -108,8 +108,9 @@ impl Pinned {
 
 #[cfg(test)]
 mod tests {
+    use ottla_connect_api::Pins;
+
     use super::*;
-    use crate::api::Pins;
 
     #[tokio::test]
     async fn only_the_latest_names_stay_pinned() {

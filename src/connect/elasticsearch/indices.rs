@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use ottla_connect_api::{Config, Error, Pins, Report, Result, SchemaCache, SchemaRef};
 use ottla_service::rest::escape;
 use reqwest::{Method, StatusCode};
 use tokio::time::Instant;
@@ -14,7 +15,6 @@ use super::{
     mapping,
     target::Targets,
 };
-use crate::api::{Config, Error, Pins, Report, Result, SchemaCache, SchemaRef};
 
 /// A router can create names without end. Beyond this many, all are checked again.
 const MAX_KNOWN: usize = 4096;

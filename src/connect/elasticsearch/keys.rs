@@ -1,6 +1,6 @@
 //! The config keys of the Elasticsearch sink.
 
-use crate::api::{
+use ottla_connect_api::{
     Config, ConfigDef,
     Importance::{High, Medium},
     Key,
@@ -296,5 +296,5 @@ fn batches() -> [Key; 7] {
 pub(super) fn tls() -> Vec<Key> {
     let protocol = Key::new(PROTOCOL, Text, "SSL requires HTTPS, and enables the keys below.");
     let protocol = protocol.default("PLAINTEXT").choices(&["PLAINTEXT", "SSL"]);
-    [protocol].into_iter().chain(crate::http::tls_keys!("elastic.https.")).collect()
+    [protocol].into_iter().chain(ottla_connect_http::tls_keys!("elastic.https.")).collect()
 }

@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use ottla_connect_api::{Error, Result};
+
 use super::{
     action::{Action, Operation},
     response::{Outcome, Reply},
 };
-use crate::api::{Error, Result};
 
 /// An action, and where its final outcome goes. That stays `None` if the action was never sent.
 pub(super) type Slot<'a> = (&'a Action, &'a mut Option<Outcome>);

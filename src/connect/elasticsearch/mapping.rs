@@ -2,10 +2,10 @@
 //!
 //! A field's type cannot change later, so numbers get the widest type, and a column may widen.
 
+use ottla_connect_api::{MAX_DEPTH, Schema, Type, logical};
 use serde_json::{Map, Value as Json, json};
 
 use super::document::is_object;
-use crate::api::{MAX_DEPTH, Schema, Type, logical};
 
 /// Marks a mapping that the connector has created, and may therefore extend.
 const MARK: &str = "ottla";

@@ -6,16 +6,14 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_http as http;
 use regex::Regex;
 use reqwest::StatusCode;
 use serde::Deserialize;
 use serde_json::Value as Json;
 
 use super::action::Operation;
-use crate::{
-    api::{Error, Result},
-    http,
-};
 
 const MAX_REASON_CHARS: usize = 300;
 /// The server checks a request against its own settings and limits.

@@ -1,6 +1,7 @@
 //! Tests against the Elasticsearch at `OTTLA_TEST_ELASTICSEARCH`, or else the OpenSearch at
 //! `OTTLA_TEST_OPENSEARCH`. Those that need one of the two have its name at their end.
 
+use ottla_connect_api::{Data, Field, Header, Report, Sandbox, Schema, Type, Value, logical};
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
@@ -8,7 +9,6 @@ use super::{
     tests::{config, offsets, records, task},
     *,
 };
-use crate::api::{Data, Field, Header, Report, Sandbox, Schema, Type, Value, logical};
 
 /// The server, and a name that no other test uses.
 struct Index {
@@ -142,7 +142,7 @@ async fn a_deleted_index_stops_the_task_until_a_user_accepts_each_loss() {
 #[ignore = "needs OpenSearch"]
 async fn a_task_that_starts_finds_a_routed_index_deleted_or_replaced() {
     let index = Index::new();
-    let id = crate::api::TaskId { connector: index.name.clone(), task: 0 };
+    let id = ottla_connect_api::TaskId { connector: index.name.clone(), task: 0 };
     let environment =
         Environment { sandbox: Arc::default(), clock: Arc::new(ottla_core::base::SystemClock) };
     let context = TaskContext::unstored(id, config(&index.url, index.login), environment);

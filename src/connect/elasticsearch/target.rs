@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::{Config, Problem};
+
 use super::keys::{RESOURCES, STREAM_DATASET, STREAM_NAMESPACE, STREAM_TYPE, USAGE};
-use crate::api::{Config, Problem};
 
 const TOPIC: &str = "${topic}";
 const MAX_NAME_BYTES: usize = 255;

@@ -4,6 +4,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
+use ottla_connect_api::{
+    Config, Error, Origin, OwnershipChecks, Problem, Rejected, Report, Result, Sandbox,
+    SinkOffsets, SinkRecord, SinkTask,
+};
 use ottla_core::base::TopicId;
 use ottla_service::topic_log::client_error;
 use tokio::time::timeout;
@@ -15,10 +19,6 @@ use super::{
     indices::{CHECK_INTERVAL, Indices},
     response::Outcome,
     target::Targets,
-};
-use crate::api::{
-    Config, Error, Origin, OwnershipChecks, Problem, Rejected, Report, Result, Sandbox,
-    SinkOffsets, SinkRecord, SinkTask,
 };
 
 /// The size at which held actions are delivered. A document can be much larger than its record.

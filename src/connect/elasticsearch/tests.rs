@@ -9,6 +9,7 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
 };
 use ottla_client::Partition;
+use ottla_connect_api::{Data, Origin, Record, Rejected, Report, Sandbox, SinkRecord, Value};
 use ottla_core::{security::Properties, tls};
 use ottla_data::converter::json;
 use parking_lot::Mutex;
@@ -17,7 +18,6 @@ use serde_json::{Value as Json, json};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::api::{Data, Origin, Record, Rejected, Report, Sandbox, SinkRecord, Value};
 
 /// `keys` are `name=value` pairs, separated by spaces.
 pub(super) fn config(url: &str, keys: &str) -> Config {
@@ -336,7 +336,7 @@ async fn a_record_that_cannot_be_a_document_stops_the_task_or_is_accounted_for()
 
 #[tokio::test]
 async fn requests_reach_a_trusted_node_with_their_credentials_while_another_is_down() {
-    let fixtures = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../core/tls/fixtures");
+    let fixtures = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../core/tls/fixtures");
     let path = |name| fixtures.join(name).display().to_string();
     let identity =
         [("ssl.keystore.location", path("server.crt")), ("ssl.key.location", path("server.key"))];
@@ -447,7 +447,7 @@ async fn an_unchanged_value_stays_in_its_document_or_its_record_is_bad() {
 #[tokio::test]
 async fn a_field_that_a_header_marks_as_unchanged_is_never_stored() {
     let mut marked = records("t", 0, &[r#"a={"big":"x","n":1}"#, r#"a={"big":null,"n":2}"#]);
-    marked[1].record.headers.push(crate::api::headers::missing("big"));
+    marked[1].record.headers.push(ottla_connect_api::headers::missing("big"));
     for (keys, rejected, n) in [
         ("write.method=upsert", &[][..], 2),
         ("write.method=upsert key.ignore=true", &[1], 1),
@@ -462,7 +462,8 @@ async fn a_field_that_a_header_marks_as_unchanged_is_never_stored() {
 
 #[tokio::test]
 async fn an_upsert_rejects_a_decimal_whose_double_has_other_digits() {
-    use crate::api::{Field, Schema, Type, logical};
+    use ottla_connect_api::{Field, Schema, Type, logical};
+
     let schema = Schema::new(Type::Struct(vec![Field::new("n", logical::decimal(2))]));
     let mut all = records("t", 0, &["a=", "b="]);
     for (it, number) in all.iter_mut().zip(["99999999999999.98", "99999999999999.99"]) {
@@ -512,7 +513,8 @@ fn only_documents_by_key_stay_after_a_repair() {
 #[tokio::test]
 async fn aivens_classes_keep_their_defaults_and_reject_what_would_write_elsewhere() {
     let (url, _) = serve(Model::default()).await;
-    let catalog = crate::plugins::catalog();
+    let mut catalog = Catalog::default();
+    register(&mut catalog);
     let parse = |class: &str, name: &str, value: &str| {
         let raw = [(keys::URL, &*url), (name, value)].map(|(key, it)| (key.into(), it.into()));
         catalog.connector(class).unwrap().connector().definition().parse(raw.into())

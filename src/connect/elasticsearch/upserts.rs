@@ -13,6 +13,7 @@
 use std::collections::VecDeque;
 
 use indexmap::IndexMap;
+use ottla_connect_api::{Error, Result};
 use reqwest::StatusCode;
 use serde_json::Value as Json;
 
@@ -21,7 +22,6 @@ use super::{
     lane::{Lane, Request, Slot, in_index},
     response::{Outcome, Reply},
 };
-use crate::api::{Error, Result};
 
 /// Each write of a document takes a request. With more actions, the superseded ones are left out.
 const MAX_SEPARATE_WRITES: usize = 8;

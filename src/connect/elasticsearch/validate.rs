@@ -1,6 +1,7 @@
 //! Checks a config against the server, with requests that change nothing.
 
 use futures::future::join_all;
+use ottla_connect_api::{Config, Error, Problem, Report, Sandbox, Validation};
 use reqwest::{Method, StatusCode};
 
 use super::{
@@ -10,7 +11,6 @@ use super::{
     target::Targets,
     task::Task,
 };
-use crate::api::{Config, Error, Problem, Report, Sandbox, Validation};
 
 /// The first version of Elasticsearch that has data streams and `require_alias`.
 const OLDEST_VERSION: [u32; 2] = [7, 10];

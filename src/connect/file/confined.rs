@@ -12,13 +12,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use ottla_connect_api::{Config, Error, Problem, Result, Sandbox};
 use ottla_core::base::run_blocking_inline;
 use rustix::{
     fs::{CWD, Mode, OFlags, fsync, openat},
     io::Errno,
 };
-
-use crate::api::{Config, Error, Problem, Result, Sandbox};
 
 /// A path that the sandbox allowed, without symbolic links.
 pub(super) struct ConfinedPath(PathBuf);
@@ -127,13 +126,13 @@ impl ConfinedPath {
 }
 
 /// Opens a path that the sandbox has resolved, as a base for `openat`.
-pub(crate) fn open_directory(resolved: &Path) -> Result<OwnedFd, Errno> {
+pub fn open_directory(resolved: &Path) -> Result<OwnedFd, Errno> {
     let search = OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::PATH | OFlags::DIRECTORY;
     let root = openat(CWD, "/", search, Mode::empty())?;
     resolved.iter().skip(1).try_fold(root, |base, name| openat(base, name, search, Mode::empty()))
 }
 
-pub(crate) fn io_error(action: &str, path: &Path, error: &io::Error) -> Error {
+pub fn io_error(action: &str, path: &Path, error: &io::Error) -> Error {
     let message = format!("cannot {action} '{}': {error}", path.display());
     match error.kind() {
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {

@@ -5,6 +5,7 @@
 
 use std::{fs::File, io, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
 
+use ottla_connect_api::{BadRecord, Config, Error, Lossy, LossyModes, Report, Result, Sandbox};
 use tokio::time::Instant;
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
     reader::{Reader, is_same_file},
     rotation::{self, Doubt, Next},
 };
-use crate::api::{BadRecord, Config, Error, Lossy, LossyModes, Report, Result, Sandbox};
 
 pub(super) const MAX_LINE_KEY: &str = "ottla.max.line.bytes";
 pub(super) const GRACE_KEY: &str = "ottla.rotation.grace.ms";

@@ -1,6 +1,6 @@
 //! The file source's offset: Kafka's `position`, and a fingerprint of the file that it refers to.
 
-use crate::api::{Error, Result, SourceOffset};
+use ottla_connect_api::{Error, Result, SourceOffset};
 
 const POSITION: &str = "position";
 const FINGERPRINT: &str = "ottla.fingerprint";

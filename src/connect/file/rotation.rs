@@ -12,12 +12,13 @@ use std::{
     os::unix::fs::MetadataExt,
 };
 
+use ottla_connect_api::{Result, Sandbox};
+
 use super::{
     confined::ConfinedPath,
     offset::Fingerprint,
     reader::{Reader, is_same_file, lines_in_prefix, nanos},
 };
-use crate::api::{Result, Sandbox};
 
 const SEPARATORS: [char; 3] = ['.', '-', '_'];
 

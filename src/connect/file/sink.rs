@@ -8,15 +8,15 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{
+    Config, ConfigDef, Connector, Environment, Error, History, Key, KeyType, Rejected, Result,
+    SinkConnector, SinkOffsets, SinkRecord, SinkTask, TaskContext, Validation,
+};
 use ottla_core::base::run_blocking_inline;
 use ottla_data::converter::text;
 use rustix::fs::{FlockOperation, flock};
 
 use super::{confined::ConfinedPath, reader::is_same_file};
-use crate::api::{
-    Config, ConfigDef, Connector, Environment, Error, History, Key, KeyType, Rejected, Result,
-    SinkConnector, SinkOffsets, SinkRecord, SinkTask, TaskContext, Validation,
-};
 
 /// A task of release 0.2.0 holds the lock for as long as it runs, so the wait is limited.
 const LOCK_ATTEMPTS: u32 = 50;

@@ -5,6 +5,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{
+    Config, ConfigDef, Connector, Data, Environment, Error, Key, KeyType, RawConfig, Record,
+    Result, Schema, SchemaRef, SourceBatch, SourceConnector, SourceOffset, SourceOffsets,
+    SourcePartition, SourceTask, TaskContext, Type, Validation, Value,
+};
 use ottla_core::base::{Clock, run_blocking_inline};
 use serde_json::json;
 
@@ -13,11 +18,6 @@ use super::{
     encoding,
     follower::{Follower, GRACE_KEY, MAX_LINE_KEY},
     offset::Offset,
-};
-use crate::api::{
-    Config, ConfigDef, Connector, Data, Environment, Error, Key, KeyType, RawConfig, Record,
-    Result, Schema, SchemaRef, SourceBatch, SourceConnector, SourceOffset, SourceOffsets,
-    SourcePartition, SourceTask, TaskContext, Type, Validation, Value,
 };
 
 const IDLE_WAIT: Duration = Duration::from_millis(100);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ottla_connect_api::{Error, Result};
 use ottla_core::security::Secret;
 use reqwest::{
     Url,
@@ -11,13 +12,12 @@ use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use super::{exchange, is_transient, origin, sensitive};
-use crate::api::{Error, Result};
 
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_TOKEN_SECONDS: u64 = 86_400;
 
 /// The client credentials grant of RFC 6749.
-pub(crate) struct OAuth2 {
+pub struct OAuth2 {
     url: Url,
     headers: HeaderMap,
     form: Vec<(&'static str, Secret)>,
@@ -29,7 +29,7 @@ pub(crate) struct OAuth2 {
 
 impl OAuth2 {
     /// `property` is the token's field in the response. `advice` ends the error about a denial.
-    pub(crate) fn new(
+    pub fn new(
         url: Url,
         headers: HeaderMap,
         form: Vec<(&'static str, Secret)>,
@@ -40,12 +40,12 @@ impl OAuth2 {
     }
 
     /// Discards the current token, so that the next request gets a new one.
-    pub(crate) fn forget(&mut self) {
+    pub fn forget(&mut self) {
         self.token = None;
     }
 
     /// The `Authorization` header, for which it may request a token.
-    pub(crate) async fn header(&mut self, http: &reqwest::Client) -> Result<HeaderValue> {
+    pub async fn header(&mut self, http: &reqwest::Client) -> Result<HeaderValue> {
         let now = Instant::now();
         if let Some((header, _)) = self.token.as_ref().filter(|(_, expiry)| now < *expiry) {
             return Ok(header.clone());

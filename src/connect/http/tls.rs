@@ -2,14 +2,14 @@
 
 use std::{path::Path, sync::Arc};
 
+use ottla_connect_api::{Config, Key, Problem, Sandbox};
 use ottla_core::{security::Properties, tls};
 
-use crate::api::{Config, Key, Problem, Sandbox};
-
 /// The keys of the trust store, the key store and the protocol, each after the literal `$prefix`.
+#[macro_export]
 macro_rules! tls_keys {
     ($prefix:literal) => {{
-        use $crate::api::KeyType::{List, Password, String as Text};
+        use ottla_connect_api::KeyType::{List, Password, String as Text};
         [
             (
                 concat!($prefix, "ssl.truststore.location"),
@@ -49,14 +49,13 @@ macro_rules! tls_keys {
                 "Empty skips the name check.",
             ),
         ]
-        .map(|(name, kind, doc)| $crate::api::Key::new(name, kind, doc))
+        .map(|(name, kind, doc)| ottla_connect_api::Key::new(name, kind, doc))
     }};
 }
-pub(crate) use tls_keys;
 
 /// Reads those of `keys` that start with `prefix` and `ssl.`. Other keys could name files, and are
 /// not read. It blocks while it reads the stores.
-pub(crate) fn tls_config(
+pub fn tls_config(
     config: &Config,
     sandbox: &Sandbox,
     prefix: &str,

@@ -2,6 +2,13 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
+use ottla_connect_api::{
+    Config, ConfigDef, Error, Importance, Key, KeyType, Problem, Result, Sandbox, Validation,
+};
+use ottla_connect_database::{
+    postgres::{self, Settings, SslMode, classify},
+    transport::{ConnectCause, ConnectFailure},
+};
 use ottla_core::security::Secret;
 use reqwest::Url;
 use tokio_postgres::types::Type;
@@ -9,13 +16,6 @@ use tokio_postgres::types::Type;
 use super::{
     mysql,
     session::{Dialect, Session},
-};
-use crate::{
-    api::{
-        Config, ConfigDef, Error, Importance, Key, KeyType, Problem, Result, Sandbox, Validation,
-    },
-    postgres::{self, Settings, SslMode, classify},
-    transport::{ConnectCause, ConnectFailure},
 };
 
 pub(super) const URL: &str = "connection.url";
@@ -247,7 +247,8 @@ impl Database {
         let (server, search_path) = match self {
             Self::Postgres { settings, search_path } => (settings, search_path),
             Self::MySql(database) => {
-                let client = crate::mysql::try_connect(&database.settings, sandbox).await?;
+                let client =
+                    ottla_connect_database::mysql::try_connect(&database.settings, sandbox).await?;
                 let session =
                     within(database.settings.connect_timeout, database.configure(client, sandbox));
                 let failed = |error| not_data(error).context("cannot configure the session");

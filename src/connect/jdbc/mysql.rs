@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use ottla_connect_api::{Error, Key, KeyType, Result, Sandbox};
+use ottla_connect_database::mysql::{self, Client, Settings, SslMode};
 use ottla_core::security::Secret;
 use reqwest::Url;
 use tokio::sync::Mutex;
@@ -9,10 +11,6 @@ use tokio::sync::Mutex;
 use super::{
     connection::{decode, unsupported_parameter},
     session::{Fault, TextRow},
-};
-use crate::{
-    api::{Error, Key, KeyType, Result, Sandbox},
-    mysql::{self, Client, Settings, SslMode},
 };
 
 /// The parameters that have an effect. Each is valid in the URL, and as this key.

@@ -1,13 +1,10 @@
 //! A session on either database, for statements whose text the caller has adapted to its dialect.
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::{mysql::Failure, postgres};
 use tokio_postgres::SimpleQueryMessage;
 
 use super::mysql;
-use crate::{
-    api::{Error, Result},
-    mysql::Failure,
-    postgres,
-};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Dialect {
@@ -27,7 +24,7 @@ impl Dialect {
     pub(super) fn identifier(self, name: &str) -> Result<String> {
         match self {
             Self::Postgres => postgres::quote_identifier(name),
-            Self::MySql => crate::mysql::quote_identifier(name),
+            Self::MySql => ottla_connect_database::mysql::quote_identifier(name),
         }
     }
 
@@ -38,7 +35,7 @@ impl Dialect {
     pub(super) fn literal(self, text: &str) -> Result<String> {
         match self {
             Self::Postgres => postgres::quote_literal(text),
-            Self::MySql => Ok(crate::mysql::quote_literal(text)),
+            Self::MySql => Ok(ottla_connect_database::mysql::quote_literal(text)),
         }
     }
 }
@@ -174,8 +171,8 @@ impl Session {
     }
 }
 
-impl From<&crate::mysql::Row> for TextRow {
-    fn from(row: &crate::mysql::Row) -> Self {
+impl From<&ottla_connect_database::mysql::Row> for TextRow {
+    fn from(row: &ottla_connect_database::mysql::Row) -> Self {
         let text = |value: Option<&[u8]>| String::from_utf8_lossy(value.unwrap_or_default()).into();
         Self(row.values().map(text).collect())
     }

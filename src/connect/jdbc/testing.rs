@@ -5,15 +5,14 @@ use std::{
     sync::Arc,
 };
 
-use ottla_core::base::SystemClock;
-use tokio::sync::Mutex;
-use tokio_postgres::SimpleQueryMessage;
-
-use crate::{
-    api::{Config, Connector, Environment, RawConfig, Report, TaskContext, TaskId},
+use ottla_connect_api::{Config, Connector, Environment, RawConfig, Report, TaskContext, TaskId};
+use ottla_connect_database::{
     mysql,
     postgres::{Client, testing},
 };
+use ottla_core::base::SystemClock;
+use tokio::sync::Mutex;
+use tokio_postgres::SimpleQueryMessage;
 
 pub(super) struct Fixture {
     pub(super) schema: String,
@@ -71,7 +70,8 @@ impl Fixture {
             let mysql::Settings { host, port, user, password, .. } = &admin.0;
             (format!("jdbc:mysql://{host}:{port}/{schema}?user={user}"), password.clone())
         } else {
-            let crate::postgres::Settings { host, port, user, password, .. } = testing::server();
+            let ottla_connect_database::postgres::Settings { host, port, user, password, .. } =
+                testing::server();
             (
                 format!(
                     "jdbc:postgresql://{host}:{port}/postgres?user={user}&currentSchema={schema}"

@@ -4,11 +4,13 @@ use jiff::{
     Timestamp,
     tz::{Offset, TimeZone},
 };
+use ottla_connect_api::calendar::civil_from_days;
 
-use crate::api::calendar::civil_from_days;
-pub(super) use crate::{
-    api::calendar::{INFINITY, MICROS_PER_DAY, MICROS_PER_SECOND, NEGATIVE_INFINITY},
-    postgres::calendar::{parse_date, parse_time, parse_timestamp},
+pub(super) use ottla_connect_api::calendar::{
+    INFINITY, MICROS_PER_DAY, MICROS_PER_SECOND, NEGATIVE_INFINITY,
+};
+pub(super) use ottla_connect_database::postgres::calendar::{
+    parse_date, parse_time, parse_timestamp,
 };
 
 pub(super) fn check_zone(name: &str) -> Result<(), String> {

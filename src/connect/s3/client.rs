@@ -12,6 +12,7 @@ use object_store::{
     },
     path::Path,
 };
+use ottla_connect_api::{Config, Error, Problem, Sandbox};
 use ottla_core::{
     security::{Properties, Secret},
     tls,
@@ -19,7 +20,6 @@ use ottla_core::{
 use reqwest::{Client, Url};
 
 use super::keys::{ACCESS_KEY, BUCKET, SECRET_KEY, SESSION_TOKEN, STORE_URL, TRUSTED};
-use crate::api::{Config, Error, Problem, Sandbox};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Long enough to copy the largest object.
@@ -62,12 +62,12 @@ impl Credentials {
 }
 
 /// Where a bucket is.
-pub(crate) struct Address<'a> {
-    pub(crate) bucket: &'a str,
-    pub(crate) region: &'a str,
+pub struct Address<'a> {
+    pub bucket: &'a str,
+    pub region: &'a str,
     /// `None` is AWS.
-    pub(crate) url: Option<&'a str>,
-    pub(crate) is_path_style: bool,
+    pub url: Option<&'a str>,
+    pub is_path_style: bool,
 }
 
 impl<'a> Address<'a> {
@@ -81,7 +81,7 @@ impl<'a> Address<'a> {
     }
 
     /// The URL that requests start with. In the virtual-hosted style its host contains the bucket.
-    pub(crate) fn endpoint(&self, key: &str, sandbox: &Sandbox) -> Result<Url, Problem> {
+    pub fn endpoint(&self, key: &str, sandbox: &Sandbox) -> Result<Url, Problem> {
         let region = self.region;
         let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
         let default = format!("https://s3.{region}.{domain}");
@@ -94,7 +94,7 @@ impl<'a> Address<'a> {
 
     /// A client that lacks only credentials. Longer outages than its retries cover are the
     /// runtime's job, which reports them in the task's status.
-    pub(crate) fn builder(&self, endpoint: &Url, http: &Client, retries: usize) -> AmazonS3Builder {
+    pub fn builder(&self, endpoint: &Url, http: &Client, retries: usize) -> AmazonS3Builder {
         (configure(AmazonS3Builder::new(), self.region, http, retries))
             .with_bucket_name(self.bucket)
             .with_allow_http(true)
@@ -104,7 +104,7 @@ impl<'a> Address<'a> {
     }
 }
 
-pub(crate) fn plain_url(text: &str, key: &str, sandbox: &Sandbox) -> Result<Url, Problem> {
+pub fn plain_url(text: &str, key: &str, sandbox: &Sandbox) -> Result<Url, Problem> {
     let url = sandbox.url(text).map_err(|error| Problem::new(key, error))?;
     // `object_store` panics on a URL that is not also a valid URI.
     if url.as_str().contains(['@', '?', '#']) || url.as_str().parse::<axum::http::Uri>().is_err() {
@@ -114,7 +114,7 @@ pub(crate) fn plain_url(text: &str, key: &str, sandbox: &Sandbox) -> Result<Url,
     Ok(url)
 }
 
-pub(crate) fn retry_config(retries: usize) -> RetryConfig {
+pub fn retry_config(retries: usize) -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig::default(),
         max_retries: retries,
@@ -128,7 +128,7 @@ fn configure(s3: AmazonS3Builder, region: &str, http: &Client, retries: usize) -
 }
 
 /// Takes only credentials from the worker's environment, so that it cannot change an endpoint.
-pub(crate) fn worker_credentials(
+pub fn worker_credentials(
     region: &str,
     http: &Client,
     retries: usize,
@@ -138,11 +138,7 @@ pub(crate) fn worker_credentials(
 }
 
 /// `trusted` is the value of `key`: the CAs in PEM format that replace the system's.
-pub(crate) fn http_client(
-    key: &str,
-    trusted: Option<&str>,
-    sandbox: &Sandbox,
-) -> Result<Client, Problem> {
+pub fn http_client(key: &str, trusted: Option<&str>, sandbox: &Sandbox) -> Result<Client, Problem> {
     let trust = trusted.map(|pem| ("ssl.truststore.certificates", pem));
     let tls = tls::client_config(&Properties::from_iter(trust))
         .map_err(|error| Problem::new(key, error))?;
@@ -186,7 +182,7 @@ pub(super) fn encrypt(
 }
 
 /// `algorithm` is empty, or a value of the header `x-amz-server-side-encryption`.
-pub(crate) fn with_encryption(
+pub fn with_encryption(
     builder: AmazonS3Builder,
     algorithm: &str,
     kms_key: Option<&str>,
@@ -257,16 +253,16 @@ fn describe(error: &StoreError) -> String {
 }
 
 /// The next steps after an error, in terms of one connector's keys.
-pub(crate) struct Advice {
-    pub(crate) endpoint: &'static str,
-    pub(crate) bucket: &'static str,
+pub struct Advice {
+    pub endpoint: &'static str,
+    pub bucket: &'static str,
 }
 
 pub(super) fn store_error(action: &str, path: &Path, error: &StoreError) -> Error {
     classify(action, path.as_ref(), error, &ADVICE)
 }
 
-pub(crate) fn classify(action: &str, path: &str, error: &StoreError, advice: &Advice) -> Error {
+pub fn classify(action: &str, path: &str, error: &StoreError, advice: &Advice) -> Error {
     let text = describe(error);
     let Some(Response { status, code }) = Response::find(&text) else {
         let text: String = text.chars().take(MAX_ERROR_CHARS).collect();
@@ -305,7 +301,7 @@ fn root_element(body: &[u8]) -> Option<&[u8]> {
 /// It turns an error with status 200 into one with status 500. `object_store` would take it for a
 /// finished copy or delete, or for an empty listing.
 #[derive(Debug, Clone)]
-pub(crate) struct BoundedClient(pub(crate) Client);
+pub struct BoundedClient(pub Client);
 
 impl HttpConnector for BoundedClient {
     fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {

@@ -19,13 +19,13 @@ use object_store::{
     path::Path,
 };
 use ottla_client::Partition;
+use ottla_connect_api::{Error, History, Position, Result};
 
 use super::{
     client::store_error,
     manifest::{Manifest, Object, StagedId},
     partitioner::escape,
 };
-use crate::api::{Error, History, Position, Result};
 
 /// The most requests in flight for one partition, and the most partitions handled concurrently.
 pub(super) const CONCURRENCY: usize = 8;

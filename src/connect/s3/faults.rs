@@ -14,6 +14,7 @@ use axum::{
 };
 use bytes::Bytes;
 use ottla_client::Partition;
+use ottla_connect_api::{Config, Error, Result, Sandbox, SinkTask};
 use ottla_core::base::SystemClock;
 use parking_lot::Mutex;
 
@@ -25,7 +26,6 @@ use super::{
     task::Task,
     tests::{PREFIX, config, events},
 };
-use crate::api::{Config, Error, Result, Sandbox, SinkTask};
 
 const RECORDS: i64 = 6;
 /// `object_store` searches some responses for this word, and they contain the connector's name.

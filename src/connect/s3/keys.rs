@@ -1,8 +1,7 @@
 //! The config keys of the S3 sink.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-
-use crate::api::{
+use ottla_connect_api::{
     Config, ConfigDef,
     Importance::{High, Medium},
     Key,

@@ -8,10 +8,9 @@
 //! - `pending` lists every committed object that may lack its copy.
 //! - No two versions are equal, so an ETag never matches a later version.
 
+use ottla_connect_api::{Mark, Position};
 use ottla_core::base::TopicId;
 use serde::{Deserialize, Serialize};
-
-use crate::api::{Mark, Position};
 
 const VERSION: u32 = 1;
 /// How many incarnations of a topic are remembered, for tasks with outdated metadata.

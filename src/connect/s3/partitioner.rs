@@ -7,11 +7,11 @@ use jiff::{
     civil::{Date, DateTime},
     tz::{Offset, TimeZone},
 };
-
-use super::path_format::PathFormat;
-use crate::api::{
+use ottla_connect_api::{
     Config, Data, Error, Problem, Record, Result, Schema, SinkRecord, Value, logical,
 };
+
+use super::path_format::PathFormat;
 
 pub(super) const DAY_MS: i64 = 86_400_000;
 const HOUR_MS: i64 = 3_600_000;

@@ -4,9 +4,8 @@ use std::fmt::Write;
 
 use jiff::civil::DateTime;
 use object_store::path::Path;
+use ottla_connect_api::Problem;
 use ottla_data::date_pattern::{MAX_PATTERN_BYTES, Token, tokens};
-
-use crate::api::Problem;
 
 const KEY: &str = "path.format";
 

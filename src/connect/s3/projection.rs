@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::api::{Data, Schema, SchemaRef, Type, Value};
+use ottla_connect_api::{Data, Schema, SchemaRef, Type, Value};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Compatibility {

@@ -3,9 +3,9 @@
 //! The decisions need not be repeatable, because a commit covers all files of the partition.
 
 use jiff::tz::TimeZone;
+use ottla_connect_api::Config;
 
 use super::partitioner::{DAY_MS, local_ms};
-use crate::api::Config;
 
 /// The records of a partition since its last commit.
 #[derive(Debug, Clone, Copy)]

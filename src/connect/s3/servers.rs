@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{ObjectStoreExt, path::Path, prefix::PrefixStore};
 use ottla_client::Partition;
+use ottla_connect_api::*;
 use ottla_core::base::SystemClock;
 
 use super::{
@@ -15,7 +16,6 @@ use super::{
     siblings::tests::{ARCHIVE, delete, put},
     tests::{config, contents, events, format, partitioner, record, with_field},
 };
-use crate::api::*;
 
 /// A directory of its own in the bucket.
 struct Directory(String);

@@ -2,6 +2,7 @@
 
 use jiff::tz::TimeZone;
 use object_store::path::Path;
+use ottla_connect_api::{Config, Error, Origin, Part, Problem, Record, Result, SinkRecord};
 
 use super::{
     format::Format,
@@ -11,7 +12,6 @@ use super::{
     rotation::Rotation,
     siblings::Row,
 };
-use crate::api::{Config, Error, Origin, Part, Problem, Record, Result, SinkRecord};
 
 /// S3's limit.
 const MAX_NAME_BYTES: usize = 1024;

@@ -24,6 +24,9 @@ use object_store::{
     memory::InMemory, path::Path,
 };
 use ottla_client::Partition;
+use ottla_connect_api::{
+    Data, Error, Header, History, ModelLog, Positions, Result, SinkOffsets, SinkTask, Value,
+};
 use ottla_core::base::{Clock, TokioClock};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -35,9 +38,6 @@ use super::{
     siblings::tests::ARCHIVE,
     task::Task,
     tests::{PREFIX, config, contents, event, partitioner},
-};
-use crate::api::{
-    Data, Error, Header, History, ModelLog, Positions, Result, SinkOffsets, SinkTask, Value,
 };
 
 const PARTITIONS: i32 = 2;
@@ -191,7 +191,7 @@ async fn attempt(world: &Arc<World>, clock: Arc<dyn Clock>, bug: Option<PlantedB
         bucket,
         clock,
         offered,
-        crate::api::Report::default(),
+        ottla_connect_api::Report::default(),
     );
     let mut group = world.committed.lock().clone();
     let rewound = history.check_group(group.clone()).await?;

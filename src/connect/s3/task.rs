@@ -7,6 +7,9 @@ use std::{
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
+use ottla_connect_api::{
+    Error, History, Rejected, Report, Result, SinkOffsets, SinkRecord, SinkTask,
+};
 use ottla_core::base::{Clock, TopicId};
 
 use super::{
@@ -14,7 +17,6 @@ use super::{
     settings::Settings,
     writer::Writer,
 };
-use crate::api::{Error, History, Rejected, Report, Result, SinkOffsets, SinkRecord, SinkTask};
 
 pub(super) struct Task {
     settings: Settings,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{ObjectStore, ObjectStoreExt, aws::AmazonS3Builder, memory::InMemory};
 use ottla_client::Partition;
+use ottla_connect_api::*;
 use ottla_core::base::{TokioClock, TopicId};
 
 use super::{
@@ -20,7 +21,6 @@ use super::{
     settings::Settings,
     task::Task,
 };
-use crate::api::*;
 
 pub(super) const PREFIX: &str = "_ottla-connect";
 /// 2026-03-29T00:59:00Z, a minute before Paris changes to summer time.

@@ -8,6 +8,7 @@ use std::{
     hash::{DefaultHasher, Hasher},
 };
 
+use ottla_connect_api::{Data, Error, History, Origin, Report, Result, SchemaRef, SinkRecord};
 use ottla_data::converter::json::{self, Style};
 
 use super::{
@@ -17,7 +18,6 @@ use super::{
     settings::{OnNull, Settings},
     siblings::{OpenFile, Row, Siblings},
 };
-use crate::api::{Data, Error, History, Origin, Report, Result, SchemaRef, SinkRecord};
 
 /// The most objects in one commit, which bounds the manifest.
 const MAX_FILES: usize = 1000;

@@ -5,15 +5,15 @@
 use std::str::FromStr;
 
 use bigdecimal::{BigDecimal, ToPrimitive as _, Zero as _, num_bigint::ToBigInt as _};
+use ottla_connect_api::{
+    Config, ConfigDef, Data, Error, Key, KeyType, Record, Result, Schema, SchemaCache, SchemaRef,
+    Transform, Type, Value, logical,
+};
 use ottla_data::converter::{is_unsigned, text};
 
 use super::{
     Nulls, Side, check_not_empty, keys, replace_null_key,
     row::{self, Row, in_field, type_name},
-};
-use crate::api::{
-    Config, ConfigDef, Data, Error, Key, KeyType, Record, Result, Schema, SchemaCache, SchemaRef,
-    Transform, Type, Value, logical,
 };
 
 const TARGETS: [Type; 8] = [

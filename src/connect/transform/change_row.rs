@@ -3,13 +3,14 @@
 
 use std::{mem, sync::Arc};
 
+use ottla_connect_api::{
+    Config, ConfigDef, Data, Error, Field, Key, KeyType, LossyModes, Plugin, Record, Result,
+    Schema, SchemaCache, SchemaRef, Transform, Type, Value, headers, logical,
+};
+
 use super::{
     allow_overwrite, keys,
     row::{self, Row},
-};
-use crate::api::{
-    Config, ConfigDef, Data, Error, Field, Key, KeyType, LossyModes, Plugin, Record, Result,
-    Schema, SchemaCache, SchemaRef, Transform, Type, Value, headers, logical,
 };
 
 const PATTERN: &str = "cdc.target.pattern";

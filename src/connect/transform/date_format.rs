@@ -10,10 +10,9 @@ use jiff::{
     SignedDuration,
     civil::{Date, DateTime},
 };
+use ottla_connect_api::{Error, Result};
 pub(super) use ottla_data::date_pattern::MILLIS_PER_DAY;
 use ottla_data::date_pattern::{DAYS, EPOCH, MAX_PATTERN_BYTES, MONTHS, Token, tokens};
-
-use crate::api::{Error, Result};
 
 const LETTERS: &str = "GyYMLwWDdFEuaHkKhmsSzZX";
 /// The letters that depend on the week, which are not parsed.

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use crate::api::{
+use ottla_connect_api::{
     Data, Header, Lossy, LossyModes, Record, Result, Transform, Value,
     headers::{exact_field, exact_name},
 };

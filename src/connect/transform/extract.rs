@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use indexmap::IndexSet;
-
-use super::{Nulls, SYNTAX, Side, check_not_empty, keys, replace_null_key, row};
-use crate::api::{
+use ottla_connect_api::{
     Config, ConfigDef, Data, Error, Field, Key, KeyType, Record, Result, Schema, SchemaCache,
     SchemaRef, Transform, Type, Value,
 };
+
+use super::{Nulls, SYNTAX, Side, check_not_empty, keys, replace_null_key, row};
 
 const fn syntax_key() -> Key {
     let doc = "V1 takes a name literally. V2 reads it as a path, such as a.b or a.`b.c`.";

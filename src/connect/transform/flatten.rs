@@ -5,15 +5,15 @@
 use std::{mem, sync::Arc};
 
 use indexmap::IndexMap;
+use ottla_connect_api::{
+    Config, ConfigDef, Error, Field, Key, KeyType, Lossy, LossyModes, Record, Result, Schema,
+    SchemaCache, SchemaRef, Transform, Type, Value,
+};
 
 use super::{
     Nulls, Side, allow_overwrite, keys, replace_null_key,
     row::{self, Entries, Row},
     text_or_empty,
-};
-use crate::api::{
-    Config, ConfigDef, Error, Field, Key, KeyType, Lossy, LossyModes, Record, Result, Schema,
-    SchemaCache, SchemaRef, Transform, Type, Value,
 };
 
 /// The names of one record. Each repeats those of its parents, so the input does not bound them.

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{
+    Config, ConfigDef, Data, Error, Header, Importance, Key, KeyType, LossyModes, Record, Result,
+    Schema, Transform, Type,
+};
 use ottla_data::converter;
 
 use super::{
@@ -9,10 +13,6 @@ use super::{
     reshape::Selection,
     row::{self, Row},
     text_or_empty,
-};
-use crate::api::{
-    Config, ConfigDef, Data, Error, Header, Importance, Key, KeyType, LossyModes, Record, Result,
-    Schema, Transform, Type,
 };
 
 pub(super) struct DropHeaders(Vec<Arc<str>>);

@@ -1,13 +1,14 @@
 //! `InsertField`, which adds a record's metadata or a constant as fields.
 
+use ottla_connect_api::{
+    Config, ConfigDef, Error, Field, Key, KeyType, LossyModes, Record, Result, Schema, SchemaCache,
+    SchemaRef, Transform, Type, Value, logical,
+};
+
 use super::{
     Nulls, Side, allow_overwrite, keys, replace_null_key,
     row::{self, Row},
     text_or_empty,
-};
-use crate::api::{
-    Config, ConfigDef, Error, Field, Key, KeyType, LossyModes, Record, Result, Schema, SchemaCache,
-    SchemaRef, Transform, Type, Value, logical,
 };
 
 enum Source {

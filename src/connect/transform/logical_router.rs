@@ -4,15 +4,16 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::java_regex::JavaRegex;
+use ottla_connect_api::{
+    Adjustment, Config, ConfigDef, Error, Field, Key, KeyType, Plugin, Record, Report, Result,
+    Route, Schema, SchemaCache, SchemaRef, Transform, Type, Value,
+};
+
 use super::{
     is_envelope, keys,
     route::Rewriter,
     row::{self, Row},
-};
-use crate::api::java_regex::JavaRegex;
-use crate::api::{
-    Adjustment, Config, ConfigDef, Error, Field, Key, KeyType, Plugin, Record, Report, Result,
-    Route, Schema, SchemaCache, SchemaRef, Transform, Type, Value,
 };
 
 pub(super) const PLUGINS: [Plugin<dyn Transform>; 2] = [

@@ -3,13 +3,14 @@
 //! It fails closed: a named field is masked or the record fails. So does a record in which the
 //! config evidently means a field that it does not match.
 
+use ottla_connect_api::{
+    Config, ConfigDef, Data, Error, Key, KeyType, Record, Result, Schema, Transform, Type, Value,
+    logical,
+};
+
 use super::{
     Nulls, Side, cast, check_not_empty, keys, list, replace_null_key,
     row::{self, Row, in_field, type_name},
-};
-use crate::api::{
-    Config, ConfigDef, Data, Error, Key, KeyType, Record, Result, Schema, Transform, Type, Value,
-    logical,
 };
 
 pub(super) struct MaskField {

@@ -2,14 +2,15 @@
 
 use std::{mem, sync::Arc};
 
+use ottla_connect_api::{
+    Config, ConfigDef, Data, Error, Field, Header, Importance, Key, KeyType, Plugin, RawConfig,
+    Record, Report, Result, Route, Schema, SchemaCache, SchemaRef, Transform, Type, Value,
+};
+
 use super::{
     Nulls, is_envelope, keys, replace_null_key, report_bare_event,
     row::{self, Row},
     text_or_empty,
-};
-use crate::api::{
-    Config, ConfigDef, Data, Error, Field, Header, Importance, Key, KeyType, Plugin, RawConfig,
-    Record, Report, Result, Route, Schema, SchemaCache, SchemaRef, Transform, Type, Value,
 };
 
 const MODE: &str = "delete.tombstone.handling.mode";

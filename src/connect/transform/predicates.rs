@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::api::java_regex::JavaRegex;
-use crate::api::{ConfigDef, Error, Key, KeyType, Plugin, Predicate, Record};
+use ottla_connect_api::java_regex::JavaRegex;
+use ottla_connect_api::{ConfigDef, Error, Key, KeyType, Plugin, Predicate, Record};
 
 pub(super) const PLUGINS: [Plugin<dyn Predicate>; 3] = [
     Plugin {

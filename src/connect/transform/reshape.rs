@@ -3,14 +3,14 @@
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use indexmap::IndexMap;
+use ottla_connect_api::{
+    Config, ConfigDef, Error, Field, Key, KeyType, LossyModes, Record, Result, Schema, SchemaCache,
+    SchemaRef, Transform, Type, Value,
+};
 
 use super::{
     Nulls, Side, allow_overwrite, keys, list, replace_null_key,
     row::{self, Entries, Row},
-};
-use crate::api::{
-    Config, ConfigDef, Error, Field, Key, KeyType, LossyModes, Record, Result, Schema, SchemaCache,
-    SchemaRef, Transform, Type, Value,
 };
 
 type Renames = BTreeMap<String, Arc<str>>;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::java_regex::{JavaRegex, Replacement};
+use ottla_connect_api::{Config, ConfigDef, Error, Key, KeyType, Record, Result, Route, Transform};
+
 use super::{date_format::DateFormat, keys};
-use crate::api::java_regex::{JavaRegex, Replacement};
-use crate::api::{Config, ConfigDef, Error, Key, KeyType, Record, Result, Route, Transform};
 
 /// Rewrites the names that a regular expression matches as a whole.
 pub(super) struct Rewriter {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::{Data, Error, Field, Result, Schema, SchemaRef, Type, Value};
+use ottla_connect_api::{Data, Error, Field, Result, Schema, SchemaRef, Type, Value};
 
 pub(super) type Entries = Vec<(Value, Value)>;
 

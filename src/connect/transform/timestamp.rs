@@ -3,6 +3,10 @@
 use std::sync::Arc;
 
 use jiff::{Timestamp, civil::DateTime};
+use ottla_connect_api::{
+    Config, ConfigDef, Data, Environment, Error, Importance, Key, KeyType, Lossy, LossyModes,
+    Plugin, Record, Result, Schema, SchemaCache, SchemaRef, Transform, Type, Value, logical,
+};
 use ottla_core::base::Clock;
 use ottla_data::date_pattern::EPOCH;
 
@@ -11,10 +15,6 @@ use super::{
     date_format::{DateFormat, MILLIS_PER_DAY},
     keys, replace_null_key,
     row::{self, Row, in_field},
-};
-use crate::api::{
-    Config, ConfigDef, Data, Environment, Error, Importance, Key, KeyType, Lossy, LossyModes,
-    Plugin, Record, Result, Schema, SchemaCache, SchemaRef, Transform, Type, Value, logical,
 };
 
 const NANOS_PER_MILLI: i128 = 1_000_000;

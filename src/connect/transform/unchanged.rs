@@ -3,11 +3,12 @@
 //! Invariant: a field without its column's value keeps its header, whatever a transform makes of the
 //! stand-in. The header is `unchanged` only while the placeholder is inside a change event.
 
-use super::exact::{self, child, column, is_same};
-use crate::api::{
+use ottla_connect_api::{
     Data, Header, Lossy, LossyModes, Record, Result, Transform, field_values,
     headers::{self, unavailable_field},
 };
+
+use super::exact::{self, child, column, is_same};
 
 /// Where the field of a header is before a transform.
 enum Place {
@@ -20,7 +21,7 @@ enum Place {
 }
 
 /// Like [`exact::apply`], for the headers of unchanged values too.
-pub(crate) fn apply(
+pub fn apply(
     transform: &mut dyn Transform,
     record: Record,
     modes: LossyModes,

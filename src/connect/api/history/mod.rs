@@ -15,7 +15,7 @@
 //!   read or checked.
 
 mod mark;
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 pub(crate) mod model;
 
 use std::{
@@ -28,7 +28,7 @@ use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use ottla_client::Partition;
 use parking_lot::Mutex;
 
-pub(crate) use self::mark::Mark;
+pub use self::mark::Mark;
 use super::{Error, Report, Result};
 
 /// The ranges of offsets that are remembered for a partition. A lower offset gets no epoch.
@@ -58,10 +58,10 @@ const RESET: &str = "the group's offsets were beyond the end of the log, as afte
 /// The next offset to consume, and the leader epoch of the records before it. An offset that a user
 /// has set, or that release 0.4.0 has stored, has no epoch and no mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Position {
-    pub(crate) offset: i64,
-    pub(crate) epoch: Option<i32>,
-    pub(crate) mark: Option<Mark>,
+pub struct Position {
+    pub offset: i64,
+    pub epoch: Option<i32>,
+    pub mark: Option<Mark>,
 }
 
 impl From<i64> for Position {
@@ -70,17 +70,17 @@ impl From<i64> for Position {
     }
 }
 
-pub(crate) type Positions = BTreeMap<Partition, Position>;
+pub type Positions = BTreeMap<Partition, Position>;
 
 /// A leader's response to OffsetForLeaderEpoch.
-pub(crate) struct EpochEnd {
+pub struct EpochEnd {
     /// The epoch of the leader that has responded.
-    pub(crate) leader_epoch: i32,
+    pub leader_epoch: i32,
     /// The end of the largest epoch up to the requested one, unless the log has no epoch that high.
-    pub(crate) end: Option<Position>,
+    pub end: Option<Position>,
 }
 
-pub(crate) trait Cluster: Send + Sync {
+pub trait Cluster: Send + Sync {
     fn id(&self) -> Option<Arc<str>>;
 
     /// Finds where each position's epoch ends, or the current one for a position without any. It
@@ -153,7 +153,7 @@ impl Known {
 /// The leader epochs of the records that one run of a sink task reads. Clones share them. The default
 /// has no cluster, and accepts every position.
 #[derive(Clone, Default)]
-pub(crate) struct History {
+pub struct History {
     cluster: Option<Arc<dyn Cluster>>,
     /// For the log.
     task: String,
@@ -162,12 +162,12 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn new(cluster: Arc<dyn Cluster>, task: String, report: Report) -> Self {
+    pub fn new(cluster: Arc<dyn Cluster>, task: String, report: Report) -> Self {
         Self { cluster: Some(cluster), task, report, known: Arc::default() }
     }
 
     /// Returns once the losses that the run has reported are durable.
-    pub(crate) async fn store_losses(&self) -> Result<()> {
+    pub async fn store_losses(&self) -> Result<()> {
         match &self.cluster {
             Some(cluster) => cluster.store_losses().await,
             None => Ok(()),
@@ -175,7 +175,7 @@ impl History {
     }
 
     /// What a sink stores for `offset`.
-    pub(crate) fn position(&self, partition: &Partition, offset: i64) -> Position {
+    pub fn position(&self, partition: &Partition, offset: i64) -> Position {
         let cluster_id = self.cluster.as_ref().and_then(|cluster| cluster.id());
         let known = self.known.lock();
         let Some(known) = known.get(partition) else { return offset.into() };
@@ -188,7 +188,7 @@ impl History {
     }
 
     /// Like [`Self::check`], for the group's positions. It precedes the check of the sink's own.
-    pub(crate) async fn check_group(&self, mut group: Positions) -> Result<Positions> {
+    pub async fn check_group(&self, mut group: Positions) -> Result<Positions> {
         for (partition, position) in &group {
             self.known.lock().entry(partition.clone()).or_default().group = Some(*position);
         }
@@ -203,7 +203,7 @@ impl History {
     /// Returns where the log was rewritten, for each stored position that it no longer has. The sink
     /// must replace those positions, and so store the records from there on. It fails if the log has
     /// lost records, and does not show which.
-    pub(crate) async fn check(&self, stored: &Positions) -> Result<Positions> {
+    pub async fn check(&self, stored: &Positions) -> Result<Positions> {
         let Some(cluster) = &self.cluster else { return Ok(Positions::new()) };
         // Epochs rise with offsets, so the group's is valid for any offset up to its own.
         let with_epoch = |(partition, own): (&Partition, &Position)| {
@@ -277,26 +277,21 @@ impl History {
     }
 
     /// Reports ranges of offsets that the sink has lost or skipped.
-    pub(crate) fn report_ranges(
-        &self,
-        kind: &str,
-        text: &str,
-        ranges: Vec<(Partition, Range<i64>)>,
-    ) {
+    pub fn report_ranges(&self, kind: &str, text: &str, ranges: Vec<(Partition, Range<i64>)>) {
         for (key, problem) in self.describe(kind, text, ranges) {
             self.report.set_past_problem(&key, problem);
         }
     }
 
     /// Withdraws the problems of skipped and rewritten offsets whose lists start with this partition.
-    pub(crate) fn resolve_ranges(&self, partition: &Partition) {
+    pub fn resolve_ranges(&self, partition: &Partition) {
         for kind in ["gap", "rewritten"] {
             self.report.resolve_past_problem(&format!("{kind} {partition}"));
         }
     }
 
     /// Reports that the log ends before the group's offset. A user may have set that offset.
-    pub(crate) fn report_reset(&self, partition: &Partition, offset: i64) {
+    pub fn report_reset(&self, partition: &Partition, offset: i64) {
         for (key, problem) in
             self.describe("reset", RESET, vec![(partition.clone(), offset..offset)])
         {
@@ -306,7 +301,7 @@ impl History {
 
     /// Reports offsets that the log does not lead to, and returns the error for the task. The problem
     /// outlasts a restart, after which the log may have grown past them.
-    pub(crate) fn report_lost(&self, offsets: Vec<(Partition, i64)>) -> Error {
+    pub fn report_lost(&self, offsets: Vec<(Partition, i64)>) -> Error {
         let (partition, offset) = &offsets[0];
         let error = Error::fatal(format!(
             "the log of {partition} does not lead to the sink's offset {offset}, so it was truncated or \
@@ -345,14 +340,14 @@ impl History {
     }
 
     /// Receives each record after [`Self::read`], and before the sink does.
-    pub(crate) fn note(&self, partition: &Partition, mark: Mark) {
+    pub fn note(&self, partition: &Partition, mark: Mark) {
         if let Some(known) = self.known.lock().get_mut(partition) {
             known.read.push_back(mark);
         }
     }
 
     /// Call it when the sink has received all noted records.
-    pub(crate) fn trim(&self) {
+    pub fn trim(&self) {
         for Known { read, .. } in self.known.lock().values_mut() {
             read.drain(..read.len().saturating_sub(MAX_MARKS));
             read.shrink_to(2 * MAX_MARKS);
@@ -361,7 +356,7 @@ impl History {
 
     /// Receives the end offset and the epoch of each batch that a leader has returned for `from`,
     /// before the sink receives their records. After an error, a new run checks its positions.
-    pub(crate) async fn read(
+    pub async fn read(
         &self,
         partition: &Partition,
         leader_epoch: i32,
@@ -400,7 +395,7 @@ impl History {
         Ok(())
     }
 
-    pub(crate) fn forget(&self, partitions: &[Partition]) {
+    pub fn forget(&self, partitions: &[Partition]) {
         self.known.lock().retain(|partition, _| !partitions.contains(partition));
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Log {
+pub struct Log {
     end: i64,
     /// The start offset of each leader epoch. A rewrite lowers those above it.
     starts: Arc<Mutex<Vec<i64>>>,
@@ -13,18 +13,18 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(crate) fn new(end: i64) -> Self {
+    pub fn new(end: i64) -> Self {
         let (replaced, compacted) = Default::default();
         Self { end, starts: Arc::new(vec![0].into()), replaced, compacted }
     }
 
     /// The history of a new run.
-    pub(crate) fn history(&self) -> History {
+    pub fn history(&self) -> History {
         History::new(Arc::new(self.clone()), String::new(), Report::default())
     }
 
     /// A new leader replaces the records from `offset` on.
-    pub(crate) fn rewrite(&self, offset: i64) {
+    pub fn rewrite(&self, offset: i64) {
         let mut starts = self.starts.lock();
         starts.iter_mut().for_each(|start| *start = offset.min(*start));
         starts.push(offset);
@@ -32,12 +32,12 @@ impl Log {
     }
 
     /// Replaces the records from `offset` on, in the same epochs.
-    pub(crate) fn restore(&self, offset: i64) {
+    pub fn restore(&self, offset: i64) {
         self.replaced.lock().push(offset);
     }
 
     /// Removes a record, as far as a mark can tell.
-    pub(super) fn compact(&self, offset: i64) {
+    pub fn compact(&self, offset: i64) {
         self.compacted.lock().insert(offset);
     }
 
@@ -46,17 +46,17 @@ impl Log {
         Mark { offset, digest: count as i64 }
     }
 
-    pub(crate) fn epoch_of(&self, offset: i64) -> i32 {
+    pub fn epoch_of(&self, offset: i64) -> i32 {
         self.starts.lock().partition_point(|start| *start <= offset) as i32 - 1
     }
 
     /// Where an epoch ends, unless it has not started.
-    pub(crate) fn end_of(&self, epoch: i32) -> Option<i64> {
+    pub fn end_of(&self, epoch: i32) -> Option<i64> {
         self.starts.lock().iter().copied().chain([self.end]).nth(epoch as usize + 1)
     }
 
     /// Fetches as the runtime does, and returns each record's offset and epoch.
-    pub(crate) async fn read(
+    pub async fn read(
         &self,
         history: &History,
         partition: &Partition,

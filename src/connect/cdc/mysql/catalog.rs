@@ -6,13 +6,11 @@ use std::{
     time::Duration,
 };
 
+use ottla_connect_api::{Error, Result, Sandbox};
+use ottla_connect_database::mysql::{Client, quote_literal, quote_table};
 use tokio::time::Instant;
 
 use super::{server, settings::Settings, stream::Name, table::Table, types::Catalog};
-use crate::{
-    api::{Error, Result, Sandbox},
-    mysql::{Client, quote_literal, quote_table},
-};
 
 /// A connection that was idle for longer may have been closed on the way.
 const MAX_IDLE: Duration = Duration::from_secs(30);
@@ -90,7 +88,7 @@ pub(super) fn problems(
             table.name.id()
         )));
     }
-    let collision = crate::cdc::names::collision(settings, tables.iter().map(Captured::parts));
+    let collision = crate::names::collision(settings, tables.iter().map(Captured::parts));
     Ok(collision.map(|it| ("topic_collision".into(), it)).into_iter().collect())
 }
 

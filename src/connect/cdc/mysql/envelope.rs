@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Data, Error, Report, SchemaRef, Type, Value, headers};
+
 use super::{
     position::Coordinates,
     settings::Settings,
     table::{Image, Table},
 };
 use crate::{
-    api::{Data, Error, Report, SchemaRef, Type, Value, headers},
-    cdc::{
-        envelope::{Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields},
-        values::{named, optional, required},
-    },
+    envelope::{Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields},
+    values::{named, optional, required},
 };
 
 /// Where a change comes from: the varying fields of the source block.

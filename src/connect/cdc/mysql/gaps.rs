@@ -4,16 +4,15 @@
 
 use std::collections::BTreeSet;
 
+use ottla_connect_api::{Report, Result, SourceOffset};
+
 use super::{
     roster::{MAX_TABLES, Roster},
     settings::Settings,
     stream::{Action, Ddl, Effect, Name},
     table::Table,
 };
-use crate::{
-    api::{Report, Result, SourceOffset},
-    cdc::repair::{self, Repairs},
-};
+use crate::repair::{self, Repairs};
 
 /// The most dropped tables and columns whose names are remembered. An exact copy remembers as many as
 /// the roster has tables, because it must hold each one of a restored database.

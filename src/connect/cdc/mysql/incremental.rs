@@ -9,6 +9,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::mysql::{Client, Failure, quote_identifier, quote_table};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -22,15 +24,11 @@ use super::{
     types::Column,
 };
 use crate::{
-    api::{Error, Result},
-    cdc::{
-        MAX_BATCH_BYTES,
-        envelope::Mark,
-        pins::hidden_order,
-        signal::{Cursor, Job},
-        values::{from_hex, to_hex},
-    },
-    mysql::{Client, Failure, quote_identifier, quote_table},
+    MAX_BATCH_BYTES,
+    envelope::Mark,
+    pins::hidden_order,
+    signal::{Cursor, Job},
+    values::{from_hex, to_hex},
 };
 
 const MAX_KEY_BYTES: usize = 16 << 10;

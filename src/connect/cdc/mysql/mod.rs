@@ -33,13 +33,13 @@ mod validate;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-
-use super::{names, pins::PinSource, signal};
-use crate::api::{
+use ottla_connect_api::{
     Capture, ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result,
     SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
     Validation,
 };
+
+use super::{names, pins::PinSource, signal};
 
 /// Either class works with either server. The class decides the names in the records.
 pub(super) struct MySqlConnector {
@@ -105,7 +105,7 @@ impl SourceConnector for MySqlConnector {
     ) -> Result<()> {
         let Some(offset) = offset else { return Ok(()) };
         names::check_partition(partition)?;
-        signal::check_offset(offset, crate::mysql::quote_table)?;
+        signal::check_offset(offset, ottla_connect_database::mysql::quote_table)?;
         roster::Roster::new(Some(offset), &[].into())?;
         super::pins::check_offset(offset)?;
         super::repair::check_offset(offset)?;

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::{Layout, PinnedColumn, Result, SourceOffset};
+use ottla_connect_database::mysql::Client;
+
 use super::{
     catalog,
     gaps::original_table,
@@ -9,11 +12,7 @@ use super::{
     stream::{Action, Ddl, Effect},
     table::Table,
 };
-use crate::{
-    api::{Layout, PinnedColumn, Result, SourceOffset},
-    cdc::pins::{self, Observed, PinSource, PinnedTables},
-    mysql::Client,
-};
+use crate::pins::{self, Observed, PinSource, PinnedTables};
 
 pub(super) async fn open(
     client: &mut Client,

@@ -9,11 +9,11 @@
 
 use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
 
+use ottla_connect_api::{Error, Result, SourceOffset};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::binlog::{Gtid, GtidSet};
-use crate::api::{Error, Result, SourceOffset};
 
 const SERVER_FIELD: &str = "ottla_server";
 const COUNTS_FIELD: &str = "ottla_transaction";

@@ -3,6 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{
+    Capture, CaptureState, CapturedTable, Config, Environment, Error, RawConfig, Reading, Record,
+    Report, Result, SourceOffset, SourceOffsets,
+};
+use ottla_connect_database::mysql::quote_table;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -19,18 +24,11 @@ use super::{
     types::Catalog,
 };
 use crate::{
-    api::{
-        Capture, CaptureState, CapturedTable, Config, Environment, Error, RawConfig, Reading,
-        Record, Report, Result, SourceOffset, SourceOffsets,
-    },
-    cdc::{
-        names,
-        pins::{PinSource, WHOLE},
-        reading::{BATCH_TIMEOUT, NO_KEY, partition},
-        repair,
-        signal::{Job, Queue},
-    },
-    mysql::quote_table,
+    names,
+    pins::{PinSource, WHOLE},
+    reading::{BATCH_TIMEOUT, NO_KEY, partition},
+    repair,
+    signal::{Job, Queue},
 };
 
 impl Capture for MySqlConnector {

@@ -1,5 +1,7 @@
 //! Opens the snapshots that repair an exact copy, and classifies its tables after a gap in the binlog.
 
+use ottla_connect_api::{Error, Result};
+
 use super::{
     catalog,
     server::{Discontinuity, Facts},
@@ -8,10 +10,7 @@ use super::{
     table::Table,
     task::State,
 };
-use crate::{
-    api::{Error, Result},
-    cdc::repair::NO_KEY,
-};
+use crate::repair::NO_KEY;
 
 /// Opens the snapshot of a repair that is due, if there is one. The stream is between transactions.
 pub(super) async fn begin(state: &mut State) -> Result<Option<Snapshot>> {

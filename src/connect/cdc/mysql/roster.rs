@@ -9,9 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ottla_connect_api::{Error, Field, Result, SourceOffset, Type};
 use ring::digest::{SHA256, digest};
-
-use crate::api::{Error, Field, Result, SourceOffset, Type};
 
 const FIELD: &str = "ottla_tables";
 const DROPPED_FIELD: &str = "ottla_dropped";
@@ -191,8 +190,9 @@ impl Roster {
 
 #[cfg(test)]
 mod tests {
+    use ottla_connect_api::Schema;
+
     use super::*;
-    use crate::api::Schema;
 
     /// The fixture of the stored format. Later releases must read it.
     #[test]

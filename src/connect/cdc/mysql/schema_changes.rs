@@ -5,16 +5,15 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Data, Field, Record, Result, Schema, SchemaRef, Type, Value};
+use ottla_connect_database::mysql::{Client, Row, quote_identifier, quote_literal, quote_table};
+
 use super::{
     envelope::Emitter,
     stream::{Action, Ddl, Name},
     types::{Catalog, Column},
 };
-use crate::{
-    api::{Data, Field, Record, Result, Schema, SchemaRef, Type, Value},
-    cdc::values::{named, optional, required},
-    mysql::{Client, Row, quote_identifier, quote_literal, quote_table},
-};
+use crate::values::{named, optional, required};
 
 /// One record, without its source block.
 pub(super) struct SchemaChange {

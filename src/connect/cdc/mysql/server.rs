@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use ottla_connect_api::{Error, Result, Sandbox};
+use ottla_connect_database::mysql::{self, Client, Failure, quote_literal};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -10,10 +12,6 @@ use super::{
     settings::Settings,
     stamp::Stamp,
     types,
-};
-use crate::{
-    api::{Error, Result, Sandbox},
-    mysql::{self, Client, Failure, quote_literal},
 };
 
 /// The server must not close a session while the cluster is slow to accept records.

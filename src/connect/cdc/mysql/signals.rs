@@ -1,5 +1,6 @@
 //! Follows the rows of `signal.data.collection`, and schedules the chunks of incremental snapshots.
 
+use ottla_connect_api::{Error, Result};
 use tokio::time::Instant;
 
 use super::{
@@ -12,10 +13,7 @@ use super::{
     table::{Image, Table},
     task::State,
 };
-use crate::{
-    api::{Error, Result},
-    cdc::signal::{Job, Kind, OWN_SIGNAL, Queue, Received},
-};
+use crate::signal::{Job, Kind, OWN_SIGNAL, Queue, Received};
 
 /// Chunks start small, because the size of the rows is unknown.
 const FIRST_CHUNK_ROWS: usize = 16;

@@ -4,6 +4,8 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use ottla_connect_api::{Error, Result, Sandbox};
+use ottla_connect_database::mysql::Client;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
@@ -19,15 +21,11 @@ use super::{
     task::State,
 };
 use crate::{
-    api::{Error, Result, Sandbox},
-    cdc::{
-        MAX_BATCH_BYTES,
-        envelope::{Mark, Marks},
-        names,
-        repair::{NO_KEY, SHARED_TOPIC},
-        signal::{Job, OWN_SIGNAL},
-    },
-    mysql::Client,
+    MAX_BATCH_BYTES,
+    envelope::{Mark, Marks},
+    names,
+    repair::{NO_KEY, SHARED_TOPIC},
+    signal::{Job, OWN_SIGNAL},
 };
 
 pub(super) struct Snapshot {
@@ -224,7 +222,9 @@ impl Snapshot {
                 Some(self.client.start_query(&format!("SELECT * FROM {from} LIMIT 0")).await?);
         }
         let list = table.select_list(|name| {
-            let is_named = |it: &crate::mysql::Column| it.name_str().eq_ignore_ascii_case(name);
+            let is_named = |it: &ottla_connect_database::mysql::Column| {
+                it.name_str().eq_ignore_ascii_case(name)
+            };
             available.as_ref().is_none_or(|columns| columns.iter().any(is_named))
         });
         self.client.start_query(&format!("SELECT {list} FROM {from}")).await?;

@@ -3,6 +3,7 @@
 //! After a reset or a restore, a server reuses file names, positions and GTIDs for other
 //! transactions. The offset therefore also has the time at which its file was created.
 
+use ottla_connect_api::{Error, Result, Sandbox, SourceOffset};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -13,7 +14,6 @@ use super::{
     stream::{Dump, Start},
     task::State,
 };
-use crate::api::{Error, Result, Sandbox, SourceOffset};
 
 const FIELD: &str = "ottla_binlog";
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Data, Error, Field, Lossy, Result, SchemaRef, Value};
+
 use super::{
     envelope::Emitter,
     pins,
@@ -11,11 +13,8 @@ use super::{
     types::{Codec, Definition, Inexact},
 };
 use crate::{
-    api::{Data, Error, Field, Lossy, Result, SchemaRef, Value},
-    cdc::{
-        envelope, names,
-        pins::{Observed, WHOLE, hidden_key},
-    },
+    envelope, names,
+    pins::{Observed, WHOLE, hidden_key},
 };
 
 pub(super) type Cell<'a> = Option<&'a [u8]>;

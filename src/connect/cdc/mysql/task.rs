@@ -8,6 +8,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{
+    Environment, Error, Record, Report, Result, SourceBatch, SourceOffset, SourceOffsets,
+    SourcePartition, SourceTask, TaskContext,
+};
+use ottla_connect_database::mysql::quote_table;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -29,17 +34,10 @@ use super::{
     unrepaired::OnCascade,
 };
 use crate::{
-    api::{
-        Environment, Error, Record, Report, Result, SourceBatch, SourceOffset, SourceOffsets,
-        SourcePartition, SourceTask, TaskContext,
-    },
-    cdc::{
-        names,
-        pins::{PinSource, PinnedTables},
-        repair::{self, Repairs, SHARED_TOPIC},
-        signal::Queue,
-    },
-    mysql::quote_table,
+    names,
+    pins::{PinSource, PinnedTables},
+    repair::{self, Repairs, SHARED_TOPIC},
+    signal::Queue,
 };
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);

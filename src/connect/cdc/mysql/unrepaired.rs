@@ -3,8 +3,9 @@
 //! The binlog lacks the rows that such a key changes, so the capture runs only if its config accepts
 //! that loss.
 
+use ottla_connect_api::{ChangedDefault, Error, Lossy, LossyModes, RawConfig, is_retained};
+
 use super::settings::Settings;
-use crate::api::{ChangedDefault, Error, Lossy, LossyModes, RawConfig, is_retained};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnCascade {

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use ottla_connect_api::{Config, Error, Problem, Report, Result, Sandbox, Validation};
+use ottla_connect_database::mysql::{Client, quote_table};
+
 use super::{
     catalog::{self, Captured},
     envelope::Emitter,
@@ -15,17 +18,13 @@ use super::{
     unrepaired::OnCascade,
 };
 use crate::{
-    api::{Config, Error, Problem, Report, Result, Sandbox, Validation},
-    cdc::{
-        names,
-        pins::reject_idle,
-        repair::{Context, Repairs},
-        settings::{
-            is_set,
-            unused::{self, MAX_LISTED, NO_STREAM, Rule, warning},
-        },
+    names,
+    pins::reject_idle,
+    repair::{Context, Repairs},
+    settings::{
+        is_set,
+        unused::{self, MAX_LISTED, NO_STREAM, Rule, warning},
     },
-    mysql::{Client, quote_table},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -54,7 +53,7 @@ fn unused_keys(config: &Config, is_mariadb: bool) -> Vec<Problem> {
         (&["database.server.id", "gtid.", "include.query"], mode == "initial_only", NO_STREAM),
         (
             &["include.query"],
-            crate::cdc::settings::hides_columns(config),
+            crate::settings::hides_columns(config),
             "a statement can quote a masked or excluded value",
         ),
         (

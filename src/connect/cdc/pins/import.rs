@@ -7,13 +7,11 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use flate2::read::ZlibDecoder;
+use ottla_connect_api::{Error, Layout, PinnedColumn, Result, SourceOffset};
 use serde::Deserialize;
 
 use super::{Observed, PinnedTables};
-use crate::{
-    api::{Error, Layout, PinnedColumn, Result, SourceOffset},
-    cdc::names::Patterns,
-};
+use crate::names::Patterns;
 
 /// [`Memory`] as JSON, compressed with zlib, in Base64.
 const FIELD: &str = "ottla_columns";

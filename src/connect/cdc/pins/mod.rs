@@ -17,6 +17,10 @@ use std::{
     sync::Arc,
 };
 
+use ottla_connect_api::{
+    Error, Layout, Pin, PinStore, PinnedColumn, PinnedPartition, Pins, Proposal, Result,
+    SourceOffset, Version,
+};
 use ottla_core::base::shell_word;
 use serde::{Deserialize, Serialize};
 
@@ -24,41 +28,11 @@ use super::{
     names::Patterns,
     settings::{Common, unused::MAX_LISTED},
 };
-use crate::api::{
-    Error, Layout, Pin, PinStore, PinnedColumn, PinnedPartition, Pins, Proposal, Result,
-    SourceOffset, Version,
-};
 
 pub(super) const REVIEWED_KEY: &str = "ottla.reviewed.columns";
-/// The exposure of a column that the config does not hide.
-pub(super) const WHOLE: usize = usize::MAX;
+pub(super) const WHOLE: usize = PinnedColumn::WHOLE;
 /// A stored format: each table's [`Place`], as JSON.
 const FIELD: &str = "ottla_pins";
-
-impl PinnedColumn {
-    /// `exposure` is how many characters the records have of a value.
-    pub(super) fn new(name: &str, number: u16, exposure: usize) -> Self {
-        let visible_chars = (exposure < WHOLE).then_some(exposure);
-        Self { name: name.to_owned(), number, visible_chars, stamp: 0 }
-    }
-
-    fn exposure(&self) -> usize {
-        self.visible_chars.unwrap_or(WHOLE)
-    }
-
-    const fn is_hidden(&self) -> bool {
-        self.visible_chars.is_some()
-    }
-
-    /// Whether `later` is this column, and reveals no more. A published column needs no number,
-    /// because the numbers of the hidden ones show that it is none of them.
-    fn covers(&self, later: &Self) -> bool {
-        let lacks_number = self.number == 0 || later.number == 0;
-        self.name == later.name
-            && later.exposure() <= self.exposure()
-            && (self.number == later.number || lacks_number && !later.is_hidden())
-    }
-}
 
 /// A table as a row or the catalog describes it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -4,22 +4,20 @@ use std::io::Read;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use flate2::{Compression, read::ZlibEncoder};
+use ottla_connect_api::Review;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value as Json, json};
 
 use super::*;
-use crate::{
-    api::Review,
-    cdc::testing::{Reports, assert_fatal},
-};
+use crate::testing::{Reports, assert_fatal};
 
 /// Every error that requests a review has this.
-pub(in crate::cdc) const REVIEW: &str = "run: ottla connect review";
+pub(crate) const REVIEW: &str = "run: ottla connect review";
 const TABLES: [&str; 6] = ["a", "b", "c", "_a_gho", "x1", "x2"];
 const COLUMNS: [&str; 6] = ["card", "note", "p", "q", "r", "s"];
-pub(in crate::cdc) const SECRET: &str = "s3cret";
+pub(crate) const SECRET: &str = "s3cret";
 /// The model's first state. The config hides `a.card`.
-pub(in crate::cdc) const SCHEMA: &str = "CREATE TABLE a (id int PRIMARY KEY, note text, card text, p text); \
+pub(crate) const SCHEMA: &str = "CREATE TABLE a (id int PRIMARY KEY, note text, card text, p text); \
     CREATE TABLE b (id int PRIMARY KEY, q text); INSERT INTO a VALUES (0, 'n', 's3cret', 'p')";
 
 #[derive(Clone)]
@@ -33,7 +31,7 @@ struct Table {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(in crate::cdc) enum Step {
+pub(crate) enum Step {
     Write(&'static str),
     Add(&'static str, &'static str),
     Drop(&'static str, &'static str),
@@ -46,7 +44,7 @@ pub(in crate::cdc) enum Step {
 }
 
 /// A database, and the steps that are generated for it.
-pub(in crate::cdc) struct Model {
+pub(crate) struct Model {
     tables: BTreeMap<&'static str, Table>,
     /// MySQL's stream has DDL, and PostgreSQL's has numbers.
     has_ddl: bool,
@@ -56,7 +54,7 @@ pub(in crate::cdc) struct Model {
 }
 
 impl Model {
-    pub(in crate::cdc) fn new(seed: u64, has_ddl: bool) -> Self {
+    pub(crate) fn new(seed: u64, has_ddl: bool) -> Self {
         let table = |names: &[&'static str]| {
             let column = |name: &&'static str| Column { name, is_secret: *name == "card" };
             Table { columns: names.iter().map(column).collect() }
@@ -67,7 +65,7 @@ impl Model {
     }
 
     /// Applies a random step, and returns it with its SQL.
-    pub(in crate::cdc) fn step(&mut self) -> (Step, String) {
+    pub(crate) fn step(&mut self) -> (Step, String) {
         loop {
             let Some(step) = self.queue.pop() else {
                 self.queue = self.plan();
@@ -83,7 +81,7 @@ impl Model {
     }
 
     /// The columns that have a secret, as `table.column`.
-    pub(in crate::cdc) fn secrets(&self) -> BTreeSet<String> {
+    pub(crate) fn secrets(&self) -> BTreeSet<String> {
         let of_table = |(name, table): (&&str, &Table)| {
             let secrets = table.columns.iter().filter(|it| it.is_secret);
             Vec::from_iter(secrets.map(|it| format!("{name}.{}", it.name)))
@@ -197,11 +195,7 @@ impl Model {
 
 /// Does what an operator does who knows which `table.column` has had a secret: hides those that
 /// the review would publish, or else approves it.
-pub(in crate::cdc) fn review(
-    reports: &Reports,
-    secrets: &BTreeSet<String>,
-    hidden: &mut BTreeSet<String>,
-) {
+pub(crate) fn review(reports: &Reports, secrets: &BTreeSet<String>, hidden: &mut BTreeSet<String>) {
     let count = hidden.len();
     for reviewed in Review::new(&reports.pins().lock()).tables {
         let (_, table) = reviewed.table.split_once('.').unwrap();
@@ -216,7 +210,7 @@ pub(in crate::cdc) fn review(
 }
 
 /// Adds the field in which release 0.5.0 kept its `memory` of the columns.
-pub(in crate::cdc) fn add_former_field(offset: &mut SourceOffset, memory: &Json) {
+pub(crate) fn add_former_field(offset: &mut SourceOffset, memory: &Json) {
     let (json, mut bytes) = (memory.to_string(), Vec::new());
     ZlibEncoder::new(json.as_bytes(), Compression::default()).read_to_end(&mut bytes).unwrap();
     offset.insert("ottla_columns".to_owned(), BASE64_STANDARD.encode(bytes).into());

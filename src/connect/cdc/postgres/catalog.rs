@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, fmt::Display, str::FromStr};
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::postgres::{quote_literal, quote_table};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -12,10 +14,6 @@ use super::{
     settings::Settings,
     table::{Column, Description},
     types::{FIRST_USER_OID, PgType, PgTypes},
-};
-use crate::{
-    api::{Error, Result},
-    postgres::{quote_literal, quote_table},
 };
 
 /// A table that the include and exclude lists accept.

@@ -6,14 +6,12 @@
 //!
 //! A claim only keeps out a connector that has no offset from that slot.
 
+use ottla_connect_api::{Config, Error, Result};
+use ottla_connect_database::postgres::{quote_identifier, quote_literal};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{connection::Connection, names::digest, settings::Settings, slot};
-use crate::{
-    api::{Config, Error, Result},
-    postgres::{quote_identifier, quote_literal},
-};
 
 const PREFIX: &str = "Used by Ottla Connect: ";
 /// Connectors can share a publication.

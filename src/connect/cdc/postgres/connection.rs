@@ -6,6 +6,10 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
+use ottla_connect_api::{Error, Result, Sandbox};
+use ottla_connect_database::postgres::{
+    self, SESSION_SETTINGS, Stream, classify_code, connect_stream,
+};
 use postgres_protocol::{
     authentication::{
         md5_hash,
@@ -22,10 +26,6 @@ use super::{
     pgoutput::{self, Cell, POSTGRES_EPOCH_US, malformed},
     position::Lsn,
     settings::Settings,
-};
-use crate::{
-    api::{Error, Result, Sandbox},
-    postgres::{self, SESSION_SETTINGS, Stream, classify_code, connect_stream},
 };
 
 const MAX_MESSAGE_BYTES: usize = 256 << 20;

@@ -112,7 +112,7 @@ mod tests {
     use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
-    use crate::cdc::postgres::{
+    use crate::postgres::{
         pgoutput::{Attribute, OldRow},
         settings,
         table::{Column, Description},

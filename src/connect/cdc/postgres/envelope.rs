@@ -5,6 +5,8 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use ottla_connect_api::{Data, Error, Field, Report, Schema, SchemaRef, Type, Value, headers};
+
 use super::{
     arrivals::Arrivals,
     pgoutput::{OldRow, RowChange},
@@ -13,15 +15,12 @@ use super::{
     table::{Mismatch, Row, Table},
 };
 use crate::{
-    api::{Data, Error, Field, Report, Schema, SchemaRef, Type, Value, headers},
-    cdc::{
-        envelope::{
-            self, Channel, Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields,
-            transaction_field,
-        },
-        pins::PinnedTables,
-        values::{binary, binary_schema, named, optional, required},
+    envelope::{
+        self, Channel, Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields,
+        transaction_field,
     },
+    pins::PinnedTables,
+    values::{binary, binary_schema, named, optional, required},
 };
 
 static SOURCE: LazyLock<SchemaRef> = LazyLock::new(|| {

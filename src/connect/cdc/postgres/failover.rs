@@ -3,11 +3,10 @@
 //! Differs from Debezium, which creates an ordinary slot if the server cannot do that, and leaves an
 //! existing slot as it is.
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::postgres::{quote_identifier, quote_literal};
+
 use super::{catalog::parse, connection::Connection, settings::Settings};
-use crate::{
-    api::{Error, Result},
-    postgres::{quote_identifier, quote_literal},
-};
 
 const MIN_SERVER_VERSION: u32 = 170_000;
 

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use ottla_connect_api::{Environment, Error, Result};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -21,7 +22,6 @@ use super::{
     setup,
     stream::{SILENCE_TIMEOUT, in_slot, lacks_publication, silence_error, start_command},
 };
-use crate::api::{Environment, Error, Result};
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const RELEASE_BACKOFF: Duration = Duration::from_millis(20);

@@ -5,16 +5,14 @@
 
 use std::time::Duration;
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::postgres::{quote_identifier, quote_literal};
 use tokio::time::sleep;
 
 use super::{
     connection::Connection,
     pgoutput::Cell,
     table::{Row, Table},
-};
-use crate::{
-    api::{Error, Result},
-    postgres::{quote_identifier, quote_literal},
 };
 
 const VISIBILITY_ATTEMPTS: u32 = 100;

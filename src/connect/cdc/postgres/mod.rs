@@ -36,13 +36,13 @@ mod watch;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-
-use super::{MAX_BATCH_BYTES, names, pins::PinSource};
-use crate::api::{
+use ottla_connect_api::{
     Capture, ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result,
     SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
     Validation,
 };
+
+use super::{MAX_BATCH_BYTES, names, pins::PinSource};
 
 pub(super) struct PostgresConnector;
 

@@ -3,8 +3,9 @@
 //! Reference: "Streaming Replication Protocol" and "Logical Replication Message Formats" in
 //! PostgreSQL's manual.
 
+use ottla_connect_api::{Error, Result};
+
 use super::position::Lsn;
-use crate::api::{Error, Result};
 
 /// 2000-01-01, from which the protocol counts, in microseconds since the Unix epoch.
 pub(super) const POSTGRES_EPOCH_US: i64 = 946_684_800_000_000;

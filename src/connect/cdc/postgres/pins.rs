@@ -5,6 +5,7 @@ use std::{
     fmt::Display,
 };
 
+use ottla_connect_api::{Layout, PinnedColumn, PinnedPartition, Result, Sandbox, SourceOffset};
 use serde::Deserialize;
 
 use super::{
@@ -14,10 +15,7 @@ use super::{
     settings::Settings,
     signal::Visibility,
 };
-use crate::{
-    api::{Layout, PinnedColumn, PinnedPartition, Result, Sandbox, SourceOffset},
-    cdc::pins::{self, Observed, PinSource, PinnedTables, WHOLE},
-};
+use crate::pins::{self, Observed, PinSource, PinnedTables, WHOLE};
 
 /// An expression for the name and the parents of the table `p` in the schema `s`.
 const PLACE: &str = "s.nspname || '.' || p.relname

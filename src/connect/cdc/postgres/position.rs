@@ -10,9 +10,8 @@
 
 use std::fmt;
 
+use ottla_connect_api::{Error, Result, SourceOffset};
 use serde_json::Value as Json;
-
-use crate::api::{Error, Result, SourceOffset};
 
 /// The longer of the two headers of a WAL page.
 const PAGE_HEADER_BYTES: u64 = 40;

@@ -3,6 +3,11 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{
+    Capture, CaptureState, CapturedTable, Config, Environment, Error, RawConfig, Reading, Record,
+    Report, Result, SourceOffset, SourceOffsets,
+};
+use ottla_connect_database::postgres::{self, classify};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -21,13 +26,9 @@ use super::{
     watch,
 };
 use crate::{
-    api::{
-        Capture, CaptureState, CapturedTable, Config, Environment, Error, RawConfig, Reading,
-        Record, Report, Result, SourceOffset, SourceOffsets,
-    },
-    cdc::reading::{BATCH_TIMEOUT, NO_KEY, partition},
-    cdc::{pins::PinSource, repair},
-    postgres::{self, classify},
+    pins::PinSource,
+    reading::{BATCH_TIMEOUT, NO_KEY, partition},
+    repair,
 };
 
 impl Capture for PostgresConnector {

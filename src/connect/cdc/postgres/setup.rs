@@ -2,12 +2,11 @@
 //!
 //! The connector drops its slot only if that can deliver no further change.
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::postgres::{quote_identifier, quote_literal};
+
 use super::{
     catalog::parse, connection::Connection, pgoutput::malformed, position::Lsn, settings::Settings,
-};
-use crate::{
-    api::{Error, Result},
-    postgres::{quote_identifier, quote_literal},
 };
 
 const MIN_SERVER_VERSION: u32 = 120_000;

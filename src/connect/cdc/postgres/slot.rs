@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use ottla_connect_api::{Error, RawConfig, Result, Sandbox};
+use ottla_connect_database::postgres::quote_literal;
 use tokio::time::sleep;
 
 use super::{
@@ -13,10 +15,6 @@ use super::{
     connection::{Connection, Mode},
     names::digest,
     settings::Settings,
-};
-use crate::{
-    api::{Error, RawConfig, Result, Sandbox},
-    postgres::quote_literal,
 };
 
 /// The task of a connector that was just deleted may still be stopping.

@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::postgres::quote_identifier;
 use ottla_core::security::random_bytes;
 use tokio::time::Instant;
 
@@ -24,11 +26,7 @@ use super::{
     signal::Job,
     table::{Row, Table},
 };
-use crate::{
-    api::{Error, Result},
-    cdc::envelope::Marks,
-    postgres::quote_identifier,
-};
+use crate::envelope::Marks;
 
 const START_ATTEMPTS: usize = 3;
 

@@ -10,6 +10,8 @@ use std::{
 };
 
 use futures::FutureExt;
+use ottla_connect_api::{Environment, Error, Result};
+use ottla_connect_database::postgres::quote_identifier;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -28,10 +30,6 @@ use super::{
     signal::{Place, Signals, Visibility},
     table::{Mismatch, Table},
     types::ColumnType,
-};
-use crate::{
-    api::{Environment, Error, Result},
-    postgres::quote_identifier,
 };
 
 /// Well within the `wal_sender_timeout` that the connection sets.

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Data, Error, Field, Header, Report, Result, SchemaRef, Value, headers};
+use ottla_connect_database::postgres::quote_table;
+
 use super::{
     envelope, names,
     pgoutput::{Attribute, Cell, malformed},
@@ -9,11 +12,7 @@ use super::{
     settings::Settings,
     types::{self, Codec, PgTypes},
 };
-use crate::{
-    api::{Data, Error, Field, Header, Report, Result, SchemaRef, Value, headers},
-    cdc::{pins::hidden_key, settings::AllowedLosses},
-    postgres::quote_table,
-};
+use crate::{pins::hidden_key, settings::AllowedLosses};
 
 /// Starts the key of a problem that both the stream and the checks of the catalog find.
 pub(super) const KEY_OUTSIDE_IDENTITY: &str = "key_outside_identity";

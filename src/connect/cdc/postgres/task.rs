@@ -11,6 +11,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{
+    Environment, Error, Record, Result, SourceBatch, SourceOffsets, SourcePartition, SourceTask,
+    TaskContext,
+};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
@@ -29,14 +33,8 @@ use super::{
     watch::{self, Start, Watch},
 };
 use crate::{
-    api::{
-        Environment, Error, Record, Result, SourceBatch, SourceOffsets, SourcePartition,
-        SourceTask, TaskContext,
-    },
-    cdc::{
-        pins::PinSource,
-        repair::{self, Repairs},
-    },
+    pins::PinSource,
+    repair::{self, Repairs},
 };
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);

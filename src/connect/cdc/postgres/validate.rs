@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ottla_connect_api::{Config, Error, Problem, Sandbox, Validation};
+
 use super::{
     catalog, claim,
     connection::{Connection, Mode},
@@ -10,7 +12,6 @@ use super::{
     setup::{self, Slot},
     signal, watch,
 };
-use crate::api::{Config, Error, Problem, Sandbox, Validation};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most tables whose record keys are checked.

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use ottla_connect_api::{Error, Result, SourceOffset};
 use ottla_core::base::shell_word;
 use serde::{Deserialize, Serialize};
-
-use crate::api::{Error, Result, SourceOffset};
 
 /// A stored format: JSON pairs of an [`Entry`] and its tables. A lost log gives all tables one entry.
 pub(super) const FIELD: &str = "ottla_repairs";

@@ -21,12 +21,13 @@ use std::{
     time::Duration,
 };
 
-use self::entry::{Entries, Entry, FIELD, Need};
-use super::settings::{Common, RESYNC_PREFIX};
-use crate::api::{
+use ottla_connect_api::{
     CHANGED_OFFSETS, Error, Marker, OutputTopics, Phase, RawConfig, Record, Report, Result,
     SourceOffset, Value,
 };
+
+use self::entry::{Entries, Entry, FIELD, Need};
+use super::settings::{Common, RESYNC_PREFIX};
 
 /// How long the snapshot and the stream each wait for input while they alternate.
 pub(super) const TURN: Duration = Duration::from_millis(10);

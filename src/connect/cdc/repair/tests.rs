@@ -1,15 +1,13 @@
 //! The repairs in a seeded simulation of a database, a task that crashes, and a sink.
 
+use ottla_connect_api::{Data, LossChanges, Losses, RawConfig, Schema, Type};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::json;
 
 use super::*;
 use crate::{
-    api::{Data, LossChanges, Losses, RawConfig, Schema, Type},
-    cdc::{
-        envelope::{Event as Change, Op, Output},
-        testing,
-    },
+    envelope::{Event as Change, Op, Output},
+    testing,
 };
 
 const TABLES: [&str; 2] = ["d.a", "d.b"];

@@ -1,35 +1,30 @@
 //! Debezium's keys that both connectors have, and those that both ignore or reject.
 
+use ottla_connect_api::{ChangedDefault, ConfigDef, Importance, Key, KeyType, RawConfig};
+
 use super::{MAX_INTERVAL_MS, PREFIX_VARIABLE};
 use crate::{
-    api::{ChangedDefault, ConfigDef, Importance, Key, KeyType, RawConfig},
-    cdc::{
-        names::{self, Adjustment, Patterns},
-        pins::REVIEWED_KEY,
-    },
+    names::{self, Adjustment, Patterns},
+    pins::REVIEWED_KEY,
 };
 
 /// A pattern with its harmless values and the advice.
-pub(in crate::cdc) type Unsupported = (&'static str, &'static [&'static str], &'static str);
+pub(crate) type Unsupported = (&'static str, &'static [&'static str], &'static str);
 
-pub(in crate::cdc) fn require(is_valid: bool, expected: &str) -> Result<(), String> {
+pub(crate) fn require(is_valid: bool, expected: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(format!("expected {expected}")) }
 }
 
-pub(in crate::cdc) const fn string(name: &'static str, doc: &'static str) -> Key {
+pub(crate) const fn string(name: &'static str, doc: &'static str) -> Key {
     Key::new(name, KeyType::String, doc)
 }
 
-pub(in crate::cdc) const fn flag(
-    name: &'static str,
-    default: &'static str,
-    doc: &'static str,
-) -> Key {
+pub(crate) const fn flag(name: &'static str, default: &'static str, doc: &'static str) -> Key {
     Key::new(name, KeyType::Boolean, doc).default(default)
 }
 
 /// The first choice is the default.
-pub(in crate::cdc) const fn choice(
+pub(crate) const fn choice(
     name: &'static str,
     choices: &'static [&'static str],
     doc: &'static str,
@@ -37,15 +32,11 @@ pub(in crate::cdc) const fn choice(
     string(name, doc).choices(choices).default(choices[0])
 }
 
-pub(in crate::cdc) const fn millis(
-    name: &'static str,
-    default: &'static str,
-    doc: &'static str,
-) -> Key {
+pub(crate) const fn millis(name: &'static str, default: &'static str, doc: &'static str) -> Key {
     Key::new(name, KeyType::Int, doc).default(default).range(0..=MAX_INTERVAL_MS)
 }
 
-pub(in crate::cdc) fn patterns(name: &'static str, doc: &'static str) -> Key {
+pub(crate) fn patterns(name: &'static str, doc: &'static str) -> Key {
     Key::new(name, KeyType::List, doc).check(|list| Patterns::parse(list).map(drop))
 }
 
@@ -58,7 +49,7 @@ fn check_topic(text: &str) -> Result<(), String> {
 }
 
 /// Adds a connector's own rules, and then the shared ones.
-pub(in crate::cdc) fn complete(
+pub(crate) fn complete(
     definition: ConfigDef,
     former: &[(&'static str, &'static str)],
     unsupported: &[Unsupported],
@@ -80,10 +71,7 @@ pub(in crate::cdc) fn complete(
 }
 
 /// A connector's `own` changed defaults, and the shared ones that matter for `config`.
-pub(in crate::cdc) fn changed_defaults(
-    config: &RawConfig,
-    own: &[ChangedDefault],
-) -> Vec<ChangedDefault> {
+pub(crate) fn changed_defaults(config: &RawConfig, own: &[ChangedDefault]) -> Vec<ChangedDefault> {
     let failures = ChangedDefault {
         key: "event.converting.failure.handling.mode",
         former: "warn",
@@ -104,7 +92,7 @@ pub(in crate::cdc) fn changed_defaults(
 }
 
 /// `port` is the default, and `user` describes that key.
-pub(in crate::cdc) fn login(port: &'static str, user: &'static str) -> Vec<Key> {
+pub(crate) fn login(port: &'static str, user: &'static str) -> Vec<Key> {
     vec![
         topic_part(
             "topic.prefix",
@@ -122,35 +110,35 @@ pub(in crate::cdc) fn login(port: &'static str, user: &'static str) -> Vec<Key> 
     ]
 }
 
-pub(in crate::cdc) const fn query_timeout() -> Key {
+pub(crate) const fn query_timeout() -> Key {
     millis("database.query.timeout.ms", "600000", "The longest wait for a query. 0 is none.")
 }
 
-pub(in crate::cdc) fn reviewed_columns() -> Key {
+pub(crate) fn reviewed_columns() -> Key {
     patterns(REVIEWED_KEY, "Deprecated. Use 'ottla connect review'.")
 }
 
-pub(in crate::cdc) const fn chunk_size() -> Key {
+pub(crate) const fn chunk_size() -> Key {
     Key::new("incremental.snapshot.chunk.size", KeyType::Int, "The most rows in one query.")
         .default("1024")
         .range(1..=1_000_000)
 }
 
-pub(in crate::cdc) const fn batch_size() -> Key {
+pub(crate) const fn batch_size() -> Key {
     Key::new("max.batch.size", KeyType::Int, "The number of records that ends a batch.")
         .default("2048")
         .range(1..=1_000_000)
 }
 
-pub(in crate::cdc) const fn decimals(doc: &'static str) -> Key {
+pub(crate) const fn decimals(doc: &'static str) -> Key {
     choice("decimal.handling.mode", &["precise", "double", "string"], doc)
 }
 
-pub(in crate::cdc) const fn binaries(doc: &'static str) -> Key {
+pub(crate) const fn binaries(doc: &'static str) -> Key {
     choice("binary.handling.mode", &["bytes", "base64", "base64-url-safe", "hex"], doc)
 }
 
-pub(in crate::cdc) const fn conversion_failures() -> Key {
+pub(crate) const fn conversion_failures() -> Key {
     choice(
         "event.converting.failure.handling.mode",
         &["fail", "warn", "skip"],
@@ -158,7 +146,7 @@ pub(in crate::cdc) const fn conversion_failures() -> Key {
     )
 }
 
-pub(in crate::cdc) fn events() -> Vec<Key> {
+pub(crate) fn events() -> Vec<Key> {
     const ADJUSTMENTS: &[&str] = Adjustment::NAMES;
     vec![
         string("message.key.columns", "Key columns, as schema.table:column,column;…")
@@ -257,7 +245,7 @@ const TUNING: &[&str] = &[
 ];
 
 const SIGNALS: &str = "insert signals into the table that signal.data.collection names";
-pub(in crate::cdc) const REMOVE: &str = "remove the key";
+pub(crate) const REMOVE: &str = "remove the key";
 
 const UNSUPPORTED: &[Unsupported] = &[
     ("include.schema.comments", &["false"], REMOVE),

@@ -5,11 +5,12 @@ pub(super) mod unused;
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
+use ottla_connect_api::{Config, Error, Lossy, LossyModes, Problem, Result, is_retained};
+
 use super::{
     names::{Adjustment, Filter, Patterns},
     pins::{REVIEWED_KEY, WHOLE},
 };
-use crate::api::{Config, Error, Lossy, LossyModes, Problem, Result, is_retained};
 
 pub(super) const MAX_INTERVAL_MS: i64 = i32::MAX as i64;
 /// Stands for `topic.prefix` in `transaction.topic`.

@@ -1,14 +1,13 @@
 //! Warns of keys that the rest of the config or the captured tables leave without effect.
 
+use ottla_connect_api::{Config, ConfigDef, Key, Problem};
+
 use super::{Common, SnapshotMode, is_set};
-use crate::{
-    api::{Config, ConfigDef, Key, Problem},
-    cdc::{names::Patterns, pins::REVIEWED_KEY},
-};
+use crate::{names::Patterns, pins::REVIEWED_KEY};
 
 /// The most names in a message.
-pub(in crate::cdc) const MAX_LISTED: usize = 10;
-pub(in crate::cdc) const NO_STREAM: &str = "snapshot.mode=initial_only streams no changes";
+pub(crate) const MAX_LISTED: usize = 10;
+pub(crate) const NO_STREAM: &str = "snapshot.mode=initial_only streams no changes";
 
 /// What only a stream reads.
 const STREAMING: &[&str] = &[
@@ -20,18 +19,14 @@ const STREAMING: &[&str] = &[
 ];
 
 /// Keys, whether they have no effect, and why. A name that ends with a dot is a prefix.
-pub(in crate::cdc) type Rule = (&'static [&'static str], bool, &'static str);
+pub(crate) type Rule = (&'static [&'static str], bool, &'static str);
 
-pub(in crate::cdc) fn warning(key: &str, reason: &str) -> Problem {
+pub(crate) fn warning(key: &str, reason: &str) -> Problem {
     Problem::new(key, format!("{key} has no effect, because {reason}"))
 }
 
 /// The keys that differ from their defaults in vain, by a connector's `own` rules or shared ones.
-pub(in crate::cdc) fn in_config(
-    config: &Config,
-    definition: &ConfigDef,
-    own: &[Rule],
-) -> Vec<Problem> {
+pub(crate) fn in_config(config: &Config, definition: &ConfigDef, own: &[Rule]) -> Vec<Problem> {
     let is_set = |key| is_set(config, key);
     let snapshot = config.choice("snapshot.mode");
     let shared: [Rule; 10] = [
@@ -97,12 +92,12 @@ const fn of_columns(settings: &Common) -> [(&'static str, &Patterns); 3] {
 }
 
 /// Whether [`unmatched`] needs the columns.
-pub(in crate::cdc) fn needs_columns(settings: &Common) -> bool {
+pub(crate) fn needs_columns(settings: &Common) -> bool {
     of_columns(settings).iter().any(|(_, patterns)| !patterns.is_empty())
 }
 
 /// A misspelled pattern would emit a column that is meant to be excluded, or use another key.
-pub(in crate::cdc) fn unmatched(
+pub(crate) fn unmatched(
     settings: &Common,
     container: &str,
     tables: &[String],

@@ -11,6 +11,7 @@ mod request;
 
 use std::{fmt::Display, time::Duration};
 
+use ottla_connect_api::{Error, Report, Result, SourceOffset};
 use tokio::time::Instant;
 
 pub(super) use self::{
@@ -22,7 +23,6 @@ use self::{
     request::Request,
 };
 use super::{envelope::Op, settings::Common};
-use crate::api::{Error, Report, Result, SourceOffset};
 
 const FAILED: &str = "signal_failed";
 const STALLED: &str = "incremental_snapshot_stalled";

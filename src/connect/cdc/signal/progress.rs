@@ -5,14 +5,14 @@
 
 use std::collections::VecDeque;
 
+use ottla_connect_api::{Error, Result, SourceOffset};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::request::{self, Kind, TablePattern};
-use crate::api::{Error, Result, SourceOffset};
 
 /// Quotes a schema and a table, and fails if the server cannot have such names.
-pub(in crate::cdc) type Quote = fn(&str, &str) -> Result<String>;
+pub(crate) type Quote = fn(&str, &str) -> Result<String>;
 
 pub(super) const OFFSET_FIELD: &str = "ottla_signals";
 const DEBEZIUM_FIELD: &str = "incremental_snapshot_collections";
@@ -22,7 +22,7 @@ const MAX_FAILURES: usize = 20;
 
 /// One table of a requested snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::cdc) struct Job {
+pub(crate) struct Job {
     /// The signal's `id`.
     pub signal: String,
     pub schema: String,
@@ -36,16 +36,16 @@ pub(in crate::cdc) struct Job {
 }
 
 impl Job {
-    pub(in crate::cdc) fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         format!("{}.{}", self.schema, self.table)
     }
 
-    pub(in crate::cdc) fn is_for(&self, schema: &str, table: &str) -> bool {
+    pub(crate) fn is_for(&self, schema: &str, table: &str) -> bool {
         self.schema == schema && self.table == table
     }
 
     /// The filter as a `FROM` clause of a blocking snapshot. `table` is the unfiltered one.
-    pub(in crate::cdc) fn filtered(&self, table: &str) -> Option<String> {
+    pub(crate) fn filtered(&self, table: &str) -> Option<String> {
         // The line break ends a comment in the filter.
         Some(match self.filter.as_deref()? {
             query if request::is_query(query) => format!("({query}\n) AS filtered"),
@@ -66,7 +66,7 @@ impl Job {
 
 /// How far a table is emitted. Keys are the server's text of the ordering columns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::cdc) struct Cursor {
+pub(crate) struct Cursor {
     /// Identifies the table and its ordering columns. If they change, the table starts again.
     pub order: String,
     pub last: Vec<String>,
@@ -212,7 +212,10 @@ mod tests {
     use super::*;
 
     fn read(offset: &Json) -> Result<Progress> {
-        Progress::from_offset(offset.as_object().unwrap(), crate::postgres::quote_table)
+        Progress::from_offset(
+            offset.as_object().unwrap(),
+            ottla_connect_database::postgres::quote_table,
+        )
     }
 
     /// Connectors have stored this text, so it must stay readable.

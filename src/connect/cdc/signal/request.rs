@@ -1,15 +1,16 @@
 //! Reads the `type` and `data` of a signal, in Debezium's format. No I/O.
 
+use ottla_connect_api::Error;
 use serde::Deserialize;
 
 use super::Job;
-use crate::{api::Error, cdc::names::Patterns};
+use crate::names::Patterns;
 
 const MAX_DATA_BYTES: usize = 64 << 10;
 const MAX_PATTERNS: usize = 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cdc) enum Kind {
+pub(crate) enum Kind {
     Incremental,
     Blocking,
 }
@@ -25,7 +26,7 @@ pub(super) enum Request {
     Watermark,
 }
 
-pub(in crate::cdc) struct Execute {
+pub(crate) struct Execute {
     pub kind: Kind,
     pub tables: Vec<TablePattern>,
     /// The first one that matches a table applies.
@@ -35,7 +36,7 @@ pub(in crate::cdc) struct Execute {
 
 impl Execute {
     /// The requested ones of `tables`, each with its job. `name` returns a schema and a table.
-    pub(in crate::cdc) fn jobs<T>(
+    pub(crate) fn jobs<T>(
         &self,
         signal: &str,
         mut tables: Vec<T>,
@@ -69,7 +70,7 @@ impl Execute {
 }
 
 /// A regular expression for `schema.table`, or that name with double quotes.
-pub(in crate::cdc) struct TablePattern {
+pub(crate) struct TablePattern {
     pub text: String,
     regex: Option<Patterns>,
 }
@@ -80,7 +81,7 @@ impl TablePattern {
         Ok(Self { text: text.trim().to_owned(), regex })
     }
 
-    pub(in crate::cdc) fn matches(&self, id: &str) -> bool {
+    pub(crate) fn matches(&self, id: &str) -> bool {
         match &self.regex {
             Some(regex) => regex.position(id).is_some(),
             None => self.text.replace('"', "") == id,

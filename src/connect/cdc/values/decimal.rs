@@ -7,7 +7,7 @@ use bytes::Bytes;
 const MAX_NUMERIC_CHARS: usize = 131_072 + 16_383 + 2;
 
 /// A decimal's unscaled value at `scale`, in big-endian two's complement. Fails rather than rounds.
-pub(in crate::cdc) fn unscaled(text: &str, scale: i32) -> Option<Bytes> {
+pub(crate) fn unscaled(text: &str, scale: i32) -> Option<Bytes> {
     let magnitude = text.strip_prefix('-').unwrap_or(text);
     let (whole, fraction) = magnitude.split_once('.').unwrap_or((magnitude, ""));
     let digits = || whole.bytes().chain(fraction.bytes());
@@ -30,7 +30,7 @@ pub(in crate::cdc) fn unscaled(text: &str, scale: i32) -> Option<Bytes> {
 }
 
 /// The shortest big-endian two's complement.
-pub(in crate::cdc) fn signed_bytes(number: i128) -> Bytes {
+pub(crate) fn signed_bytes(number: i128) -> Bytes {
     let sign_bits = if number < 0 { number.leading_ones() } else { number.leading_zeros() };
     Bytes::copy_from_slice(&number.to_be_bytes()[(sign_bits as usize - 1) / 8..])
 }
@@ -51,8 +51,8 @@ mod tests {
     proptest! {
         #[test]
         fn decimals_agree_with_bigdecimal(text in r"-?[0-9]{1,45}(\.[0-9]{1,4})?", scale in 4..9) {
-            let expected = crate::api::logical::from_decimal(&text.parse().unwrap(), scale);
-            prop_assert_eq!(unscaled(&text, scale).map(crate::api::Value::Bytes), expected.ok());
+            let expected = ottla_connect_api::logical::from_decimal(&text.parse().unwrap(), scale);
+            prop_assert_eq!(unscaled(&text, scale).map(ottla_connect_api::Value::Bytes), expected.ok());
         }
     }
 }

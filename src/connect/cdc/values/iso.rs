@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-use crate::api::calendar::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days};
+use ottla_connect_api::calendar::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days};
 
 /// Appends a number below 100. This is several times faster than `write!`.
 fn push_pair(text: &mut String, number: i64) {
     text.extend([number / 10, number % 10].map(|digit| char::from(b'0' + (digit % 10) as u8)));
 }
 
-pub(in crate::cdc) fn date(days: i64) -> String {
+pub(crate) fn date(days: i64) -> String {
     let (year, month, day) = civil_from_days(days);
     let mut text = String::with_capacity(32);
     if (0..10_000).contains(&year) {
@@ -42,13 +42,13 @@ fn push_time(text: &mut String, time_us: i64, digits: usize) {
     text.push('Z');
 }
 
-pub(in crate::cdc) fn time(time_us: i64) -> String {
+pub(crate) fn time(time_us: i64) -> String {
     let mut text = String::with_capacity(16);
     push_time(&mut text, time_us, 0);
     text
 }
 
-pub(in crate::cdc) fn timestamp(time_us: i64, digits: usize) -> String {
+pub(crate) fn timestamp(time_us: i64, digits: usize) -> String {
     let mut text = date(time_us.div_euclid(MICROS_PER_DAY));
     text.push('T');
     push_time(&mut text, time_us.rem_euclid(MICROS_PER_DAY), digits);

@@ -7,8 +7,7 @@ use std::fmt::Write;
 
 use base64::{Engine, prelude::*};
 pub(super) use decimal::{signed_bytes, unscaled};
-
-use crate::api::{Config, Field, Schema, Type, Value, logical};
+use ottla_connect_api::{Config, Field, Schema, Type, Value, logical};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DecimalMode {

@@ -12,12 +12,12 @@ use std::{
 };
 
 use ottla_client::Partition;
+use ottla_connect_api::*;
 use ottla_core::base::TokioClock;
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::{sink::FileSink, source::FileSource};
-use crate::api::*;
 
 /// A temporary directory, of which only `allowed` is allowed.
 struct Files(TempDir);

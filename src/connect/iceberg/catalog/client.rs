@@ -8,6 +8,9 @@ use object_store::{
     aws::{AwsAuthorizer, AwsCredentialProvider},
     client::HttpRequest,
 };
+use ottla_connect_api::{Error, Problem, Result, Sandbox};
+use ottla_connect_http::{OAuth2, basic, exchange, is_denial, is_transient, origin, sensitive};
+use ottla_connect_s3::client::{http_client, worker_credentials};
 use ottla_core::security::Secret;
 use reqwest::{
     Method, StatusCode, Url,
@@ -20,11 +23,6 @@ use super::{
     MAX_METADATA_BYTES,
     properties::{DELEGATION, PREFIX, Properties, TRUSTED, problem},
     storage::{access_keys, region},
-};
-use crate::{
-    api::{Error, Problem, Result, Sandbox},
-    http::{OAuth2, basic, exchange, is_denial, is_transient, origin, sensitive},
-    s3::client::{http_client, worker_credentials},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -6,6 +6,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{Error, Problem, Result, Sandbox};
 use ottla_core::base::{Clock, SystemClock, run_blocking_inline};
 use serde_json::json;
 
@@ -15,10 +16,7 @@ use super::{
     storage::{Directory, LocalFiles, local_path},
     too_many_tables,
 };
-use crate::{
-    api::{Error, Problem, Result, Sandbox},
-    iceberg::spec::{Change, TableMetadata},
-};
+use crate::spec::{Change, TableMetadata};
 
 /// Readers take the current version from it.
 const HINT: &str = "version-hint.text";

@@ -14,6 +14,8 @@ mod tests;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use ottla_connect_api::{Error, Problem, Result, Sandbox};
+use ottla_connect_s3::client::plain_url;
 use ottla_core::base::{Clock, SystemClock, run_blocking_inline};
 
 use self::{
@@ -30,10 +32,6 @@ pub(crate) use self::{
     table::{Outcome, PARALLEL_REQUESTS, Table, TableCatalog},
 };
 use super::spec::{PartitionSpec, Schema, TableMetadata};
-use crate::{
-    api::{Error, Problem, Result, Sandbox},
-    s3::client::plain_url,
-};
 
 const MAX_NAME_BYTES: usize = 255;
 const MAX_LEVELS: usize = 16;

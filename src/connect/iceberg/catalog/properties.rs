@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use ottla_connect_api::Problem;
 use serde_json::Value as Json;
-
-use crate::api::Problem;
 
 pub(crate) const PREFIX: &str = "iceberg.catalog.";
 pub(super) const TRUSTED: &str = "ssl.truststore.certificates";

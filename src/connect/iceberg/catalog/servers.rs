@@ -17,7 +17,7 @@ use super::{
     tests::{check_commits, check_lost_responses, serve},
     *,
 };
-use crate::iceberg::{
+use crate::{
     commit::{
         TableWriter,
         fixtures::{append, assert_rows, create, properties, schema, source},
@@ -48,7 +48,7 @@ async fn tasks_commit_in_parallel_and_a_stale_one_cannot() {
 
 /// Of three commits, one is applied and then reported as failed, and one is not applied.
 async fn lossy_proxy(commits: Arc<AtomicUsize>) -> String {
-    let http = crate::s3::client::http_client("", None, &Sandbox::default()).unwrap();
+    let http = ottla_connect_s3::client::http_client("", None, &Sandbox::default()).unwrap();
     let forward = async move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
         let is_commit = method == Method::POST && uri.path().contains("/tables/");
         let turn = is_commit.then(|| commits.fetch_add(1, Ordering::SeqCst) % 3);

@@ -11,14 +11,12 @@ use std::{
 
 use flate2::read::GzDecoder;
 use futures::future::{BoxFuture, try_join_all};
+use ottla_connect_api::{Error, Result};
 use ottla_core::base::run_blocking_inline;
 
 use super::{MAX_METADATA_BYTES, Storage, TableName};
-use crate::{
-    api::{Error, Result},
-    iceberg::spec::{
-        Change, Entry, ManifestFile, Snapshot, TableMetadata, read_manifest, read_manifest_list,
-    },
+use crate::spec::{
+    Change, Entry, ManifestFile, Snapshot, TableMetadata, read_manifest, read_manifest_list,
 };
 
 pub(crate) const PARALLEL_REQUESTS: usize = 8;

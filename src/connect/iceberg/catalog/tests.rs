@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::iceberg::{
+use crate::{
     commit::{
         TableWriter,
         fixtures::{

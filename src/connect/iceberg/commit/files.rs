@@ -5,15 +5,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ottla_connect_api::{Error, Result};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        catalog::{Storage, Upload},
-        spec::{DataFile, Snapshot, TableMetadata},
-    },
+    catalog::{Storage, Upload},
+    spec::{DataFile, Snapshot, TableMetadata},
 };
 
 const PART_BYTES: usize = 8 << 20;

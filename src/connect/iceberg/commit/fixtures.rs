@@ -4,16 +4,14 @@ use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc};
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, cast::AsArray, types::Int64Type};
 use bytes::Bytes;
+use ottla_connect_api::{Result, Sandbox};
 use ottla_core::base::TopicId;
 use parquet::arrow::{ArrowWriter, arrow_reader::ParquetRecordBatchReader};
 
 use super::{Source, TableWriter, WrittenFile};
 use crate::{
-    api::{Result, Sandbox},
-    iceberg::{
-        catalog::{Catalog, Table, TableName},
-        spec::{DataFile, Entry, Field, Literal, MAIN, Schema, Type},
-    },
+    catalog::{Catalog, Table, TableName},
+    spec::{DataFile, Entry, Field, Literal, MAIN, Schema, Type},
 };
 
 pub(crate) type Row = (i32, i64);

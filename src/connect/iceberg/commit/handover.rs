@@ -15,18 +15,16 @@ use std::{
 };
 
 use ottla_client::{Client, Committed, Consumer, ConsumerConfig, OffsetSpec, Partition};
+use ottla_connect_api::{Error, Report, Result};
 use ottla_service::topic_log::{client_error, exists};
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::TableWriter;
 use crate::{
-    api::{Error, Report, Result},
-    iceberg::{
-        catalog::Table,
-        now,
-        spec::{Announcement, DataFile, TableMetadata},
-    },
+    catalog::Table,
+    now,
+    spec::{Announcement, DataFile, TableMetadata},
 };
 
 /// The control topic and the group follow, joined with a dot.

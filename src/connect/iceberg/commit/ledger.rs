@@ -12,15 +12,13 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::{Error, Mark, Position, Result};
 use ottla_core::base::TopicId;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 
 use super::{Begin, Planted, PlantedBug, Repair, Staged};
-use crate::{
-    api::{Error, Mark, Position, Result},
-    iceberg::spec::{MAIN, Schema, Update},
-};
+use crate::spec::{MAIN, Schema, Update};
 
 /// Starts the property with the topics that a mirror has committed changes from.
 pub(crate) const TOPICS: &str = "ottla.topics.";
@@ -425,7 +423,7 @@ fn damaged(key: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::iceberg::commit::fixtures::{properties, source};
+    use crate::commit::fixtures::{properties, source};
 
     #[test]
     fn an_epoch_is_stored_beside_its_offset_and_applies_only_to_it() {

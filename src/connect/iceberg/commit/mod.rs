@@ -1,6 +1,6 @@
 //! Commits files and source offsets together, so that each record is in a table once.
 //!
-//! `ledger` holds the decisions and invariants, without I/O. `src/connect/iceberg/iceberg.md`
+//! `ledger` holds the decisions and invariants, without I/O. The crate's `README.md`
 //! has the proof.
 
 mod files;

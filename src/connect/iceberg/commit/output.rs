@@ -4,16 +4,14 @@ use std::{mem::take, sync::Arc};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use indexmap::IndexMap;
+use ottla_connect_api::{Error, Result};
 use ottla_core::base::run_blocking_inline;
 use tokio::task::JoinSet;
 
 use super::{NewFile, TableWriter, WrittenFile};
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        rows::{Cells, Encoder, Format, Pool},
-        spec::{Content, DataFile, PartitionValues},
-    },
+    rows::{Cells, Encoder, Format, Pool},
+    spec::{Content, DataFile, PartitionValues},
 };
 
 /// How many files, or tables, a task writes concurrently.

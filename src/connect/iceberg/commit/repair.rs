@@ -9,13 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_connect_api::{Mark, Position};
 use serde::{Deserialize, Serialize};
 
 use super::{Offsets, Source};
-use crate::{
-    api::{Mark, Position},
-    iceberg::spec::TableMetadata,
-};
+use crate::spec::TableMetadata;
 
 /// The connector's latest repair of a table. A stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,15 +1,13 @@
 //! The two ways to drop rows from a table: a copy of their files without them, or a delete file.
 
+use ottla_connect_api::Result;
 use ottla_core::base::run_blocking_inline;
 
 use super::{TableWriter, WrittenFile, output::SingleFile};
 use crate::{
-    api::Result,
-    iceberg::{
-        catalog::Table,
-        rows::{FILE_PATH_ID, Format, Positions, ROW_ID, Reader, Stored, UPDATED_IN_ID, cells},
-        spec::{DataFile, PartitionValues, TableMetadata},
-    },
+    catalog::Table,
+    rows::{FILE_PATH_ID, Format, Positions, ROW_ID, Reader, Stored, UPDATED_IN_ID, cells},
+    spec::{DataFile, PartitionValues, TableMetadata},
 };
 
 /// Whether the table asks for commits without delete files. Iceberg's default for Spark does not count.

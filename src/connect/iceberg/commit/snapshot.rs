@@ -8,16 +8,15 @@ use std::{
     sync::Arc,
 };
 
+use ottla_connect_api::{Error, Result};
+
 use super::{Layout, staging};
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        catalog::Table,
-        rows::Stored,
-        spec::{
-            Change, Content, DataFile, Entry, MAIN, ManifestFile, ManifestWriter, RefKind,
-            Snapshot, SnapshotRef, Update, write_manifest_list,
-        },
+    catalog::Table,
+    rows::Stored,
+    spec::{
+        Change, Content, DataFile, Entry, MAIN, ManifestFile, ManifestWriter, RefKind, Snapshot,
+        SnapshotRef, Update, write_manifest_list,
     },
 };
 

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ottla_connect_api::Result;
+
 use super::{Edit, Repair};
 use crate::{
-    api::Result,
-    iceberg::{
-        catalog::Table,
-        spec::{Change, Entry, Schema, SnapshotRef, TableMetadata, Update},
-    },
+    catalog::Table,
+    spec::{Change, Entry, Schema, SnapshotRef, TableMetadata, Update},
 };
 
 /// Enough for upkeep to choose its task.

@@ -11,6 +11,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
+use ottla_connect_api::{Error, History, Result};
 use ottla_core::base::{Clock, SystemClock};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -25,11 +26,8 @@ use super::{
     staging,
 };
 use crate::{
-    api::{Error, History, Result},
-    iceberg::{
-        catalog::Table,
-        spec::{Change, DataFile, MAIN, Schema, Snapshot, TableMetadata, Update},
-    },
+    catalog::Table,
+    spec::{Change, DataFile, MAIN, Schema, Snapshot, TableMetadata, Update},
 };
 
 /// Each conflict means that another writer has made progress, so many are allowed.
@@ -178,7 +176,7 @@ impl TableWriter {
         self.0.random.lock().random_range(1..i64::MAX)
     }
 
-    pub(in crate::iceberg) fn planted(&self) -> Planted {
+    pub(crate) fn planted(&self) -> Planted {
         self.0.planted
     }
 

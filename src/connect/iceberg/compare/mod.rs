@@ -12,6 +12,10 @@ mod tally;
 use std::time::Duration;
 
 use indexmap::IndexMap;
+use ottla_connect_api::{
+    CapturedTable, ComparisonOptions, ComparisonRequest, ConnectorPair, Data, Error, Progress,
+    Result, SinkRecord,
+};
 use serde::Serialize;
 
 use self::{
@@ -19,10 +23,6 @@ use self::{
     tally::{Focus, Kind},
 };
 use super::sink::Tables;
-use crate::api::{
-    CapturedTable, ComparisonOptions, ComparisonRequest, ConnectorPair, Data, Error, Progress,
-    Result, SinkRecord,
-};
 
 /// How long a pass waits for the capture. Equal tables need no wait, so the first one is brief. The
 /// others cover the default `offset.flush.interval.ms` and `status.update.interval.ms`.

@@ -15,6 +15,7 @@
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
 use bigdecimal::BigDecimal;
+use ottla_connect_api::{Error, Reading, Result, SinkOffsets, SinkRecord};
 use ottla_core::base::HashSet;
 use tokio::time::{Instant, sleep};
 
@@ -23,12 +24,9 @@ use super::{
     tally::{Focus, KEY_BYTES, Side, Tally},
 };
 use crate::{
-    api::{Error, Reading, Result, SinkOffsets, SinkRecord},
-    iceberg::{
-        rows::{Key, Leaf, Listing, Reader, cells, head},
-        sink::{Converted, Mirrored},
-        spec::{Literal, Type},
-    },
+    rows::{Key, Leaf, Listing, Reader, cells, head},
+    sink::{Converted, Mirrored},
+    spec::{Literal, Type},
 };
 
 const CAPTURE_POLL: Duration = Duration::from_millis(200);

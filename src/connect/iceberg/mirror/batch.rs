@@ -6,14 +6,12 @@
 use std::sync::Arc;
 
 use indexmap::{IndexMap, IndexSet};
+use ottla_connect_api::{Error, Result};
 use ottla_core::base::run_blocking_inline;
 
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        rows::{Format, Key, Leaf, Projection, cells},
-        spec::{Literal, PartitionValues},
-    },
+    rows::{Format, Key, Leaf, Projection, cells},
+    spec::{Literal, PartitionValues},
 };
 
 /// The map's entry and index, both at half their capacity, and the rounding of two allocations.

@@ -8,13 +8,14 @@ mod overwrite;
 mod repairs;
 mod search;
 
+use ottla_connect_api::{Error, Result};
+
 pub(super) use self::{
     batch::Batch,
     overwrite::{Overwrite, Unavailable},
     repairs::Repairs,
 };
 use super::{catalog::Table, rows::Listing, spec::TableMetadata};
-use crate::api::{Error, Result};
 
 /// Fails if a mirror cannot write to the branch.
 pub(super) async fn check(table: &Table, branch: &str) -> Result<()> {

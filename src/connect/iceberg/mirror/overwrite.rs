@@ -16,21 +16,19 @@ use std::{
 };
 
 use futures::future::{BoxFuture, try_join_all};
+use ottla_connect_api::Result;
 use ottla_core::base::run_blocking_inline;
 use parking_lot::Mutex;
 
 use super::{Batch, batch::combine, check_version, search::Search};
 use crate::{
-    api::Result,
-    iceberg::{
-        catalog::Table,
-        commit::{
-            Edit, Files, Offsets, Plan, PlantedBug, Staged, TableWriter, Topics, WORK_BYTES, Work,
-            WrittenFile, is_copy_on_write, never_data, rewrite, write_deletes,
-        },
-        rows::{Deletes, Format, Formats, Key, Pool, Positions, Reader, Stored},
-        spec::{DataFile, PartitionValues, Snapshot},
+    catalog::Table,
+    commit::{
+        Edit, Files, Offsets, Plan, PlantedBug, Staged, TableWriter, Topics, WORK_BYTES, Work,
+        WrittenFile, is_copy_on_write, never_data, rewrite, write_deletes,
     },
+    rows::{Deletes, Format, Formats, Key, Pool, Positions, Reader, Stored},
+    spec::{DataFile, PartitionValues, Snapshot},
 };
 
 /// How many files a commit searches concurrently, to hide the store's latency.

@@ -5,10 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::{
-    api::{Error, Result},
-    iceberg::commit::{Begin, Repair, Source, Staged, TableWriter, Topics},
-};
+use ottla_connect_api::{Error, Result};
+
+use crate::commit::{Begin, Repair, Source, Staged, TableWriter, Topics};
 
 pub(crate) struct Repairs {
     writer: TableWriter,

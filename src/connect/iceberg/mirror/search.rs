@@ -6,17 +6,15 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use indexmap::IndexMap;
+use ottla_connect_api::Result;
 use ottla_core::base::run_blocking_inline;
 use parking_lot::Mutex;
 
 use super::Batch;
 use crate::{
-    api::Result,
-    iceberg::{
-        catalog::Table,
-        rows::{Key, Listing, Positions, Reader, Stored},
-        spec::Snapshot,
-    },
+    catalog::Table,
+    rows::{Key, Listing, Positions, Reader, Stored},
+    spec::Snapshot,
 };
 
 /// The memory for the results of all files. A file whose result does not fit is searched again.

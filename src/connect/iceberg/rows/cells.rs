@@ -6,10 +6,9 @@
 
 use std::{ops::Range, sync::Arc};
 
-use crate::{
-    api::{Error, Result},
-    iceberg::spec::{Field, Literal, MAX_DEPTH, Schema, Type},
-};
+use ottla_connect_api::{Error, Result};
+
+use crate::spec::{Field, Literal, MAX_DEPTH, Schema, Type};
 
 const MAX_LEAVES: usize = 10_000;
 pub(super) const CELL_HEAD: usize = 4;

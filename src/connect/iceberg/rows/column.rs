@@ -23,7 +23,7 @@ use super::{
     mapping::Mapping,
     pages::Pages,
 };
-use crate::iceberg::spec::Type;
+use crate::spec::Type;
 
 /// The rows that are decoded ahead. Their strings share the memory of their page.
 const AHEAD_ROWS: usize = 1024;

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ottla_connect_api::{Error, Result};
 use ottla_core::base::run_blocking_inline;
 
 use super::{
@@ -12,11 +13,8 @@ use super::{
     listing::check_count,
 };
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        catalog::Table,
-        spec::{Content, Entry, Field, Literal, ManifestFile, PartitionValues, Schema, Type},
-    },
+    catalog::Table,
+    spec::{Content, Entry, Field, Literal, ManifestFile, PartitionValues, Schema, Type},
 };
 
 /// The column of a position delete file that names the data file.

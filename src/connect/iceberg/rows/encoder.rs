@@ -5,6 +5,7 @@
 use std::{fmt, sync::Arc};
 
 use bytes::BytesMut;
+use ottla_connect_api::{Error, RawConfig, Result};
 use parquet::{
     basic::{LogicalType, Repetition, TimeUnit, Type as Physical},
     column::writer::{ColumnWriter, ColumnWriterImpl},
@@ -24,12 +25,9 @@ use super::{
     deletes,
     options::{Metrics, WRITE_PROPERTIES, WriteOptions},
 };
-use crate::{
-    api::{Error, RawConfig, Result},
-    iceberg::spec::{
-        Content, DataFile, Field, Literal, PartitionSpec, PartitionValues, Schema, TableMetadata,
-        Type, decimal_bytes,
-    },
+use crate::spec::{
+    Content, DataFile, Field, Literal, PartitionSpec, PartitionValues, Schema, TableMetadata, Type,
+    decimal_bytes,
 };
 
 /// The columns of row lineage, in format version 3.

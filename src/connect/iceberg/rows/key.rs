@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::cells::{Leaf, array, cells};
-use crate::iceberg::spec::{DataFile, Literal, Type};
+use crate::spec::{DataFile, Literal, Type};
 
 /// The key columns in one schema.
 #[derive(Clone)]
@@ -101,7 +101,7 @@ fn push(leaf: &Leaf, value: &[u8], key: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::iceberg::spec::{Field, Schema};
+    use crate::spec::{Field, Schema};
 
     fn encode(kind: &Type, value: Literal) -> Vec<u8> {
         let leaves = Leaf::all(&Schema::new(vec![Field::new(1, "k", true, kind.clone())])).unwrap();

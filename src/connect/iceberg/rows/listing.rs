@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Error, Result};
+
 use super::Deletes;
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        catalog::Table,
-        spec::{Entry, PartitionValues, Snapshot},
-    },
+    catalog::Table,
+    spec::{Entry, PartitionValues, Snapshot},
 };
 
 /// The most data files, and the most delete files, in a listing. Each takes about 400 bytes.

@@ -6,11 +6,10 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Error, Result};
+
 use super::cells::{CELL_HEAD, ITEMS, Leaf, Step, array, cells, head};
-use crate::{
-    api::{Error, Result},
-    iceberg::spec::Type,
-};
+use crate::spec::Type;
 
 /// How the cells of one leaf follow from those of a leaf in another schema.
 #[derive(Clone)]

@@ -2,13 +2,12 @@
 
 use std::str::FromStr;
 
+use ottla_connect_api::{Problem, RawConfig};
 use parquet::{
     basic::{Compression, GzipLevel, ZstdLevel},
     file::properties::{WriterProperties, WriterPropertiesBuilder},
     schema::types::ColumnPath,
 };
-
-use crate::api::{Problem, RawConfig};
 
 /// The prefix of the connector's keys that override these properties.
 pub(crate) const WRITE_PROPERTIES: &str = "iceberg.tables.write-props.";

@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
+use ottla_connect_api::{Error, Result};
 use ottla_core::base::{contain_panic, run_blocking_inline};
 use parquet::{
     basic::Compression,
@@ -26,10 +27,7 @@ use parquet::{
     schema::types::ColumnDescPtr,
 };
 
-use crate::{
-    api::{Error, Result},
-    iceberg::catalog::Storage,
-};
+use crate::catalog::Storage;
 
 /// A file up to this size takes one request.
 const SMALL_FILE_BYTES: u64 = 1 << 20;

@@ -6,6 +6,7 @@
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use futures::future::try_join_all;
+use ottla_connect_api::{Error, Result};
 use parquet::{
     basic::Repetition,
     errors::{ParquetError, Result as ParquetResult},
@@ -23,11 +24,8 @@ use super::{
     pages::Source,
 };
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        catalog::{PARALLEL_REQUESTS, Table},
-        spec::{Literal, MAX_DEPTH, NAME_MAPPING, TableMetadata},
-    },
+    catalog::{PARALLEL_REQUESTS, Table},
+    spec::{Literal, MAX_DEPTH, NAME_MAPPING, TableMetadata},
 };
 
 const BATCH_BYTES: usize = 512 << 10;

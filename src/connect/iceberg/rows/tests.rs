@@ -6,6 +6,7 @@ use arrow_array::{
     ArrayRef, Int32Array, ListArray, RecordBatch, StringArray, TimestampMillisecondArray,
     types::Int32Type,
 };
+use ottla_connect_api::Result;
 use parquet::{
     arrow::ArrowWriter,
     basic::Compression,
@@ -15,12 +16,9 @@ use serde_json::json;
 
 use super::*;
 use crate::{
-    api::Result,
-    iceberg::{
-        catalog::Table,
-        commit::fixtures::{create, directory_catalog},
-        spec::{Field, Literal, NAME_MAPPING, PartitionSpec, Schema, Type},
-    },
+    catalog::Table,
+    commit::fixtures::{create, directory_catalog},
+    spec::{Field, Literal, NAME_MAPPING, PartitionSpec, Schema, Type},
 };
 
 /// Each row's position, and the levels and values of its cells in the order of their leaves.

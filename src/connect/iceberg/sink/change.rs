@@ -1,14 +1,15 @@
 //! What a record does to a mirror: it is a row, a delete or a truncate. No I/O.
 
-use super::{envelope::Typed, keys};
-use crate::api::{
+use ottla_connect_api::{
     Config, Data, Error, Problem, Record, Result, Schema, Value,
     headers::{SNAPSHOT_PENDING_HEADER, TRUNCATE_HEADER, is_merged, unavailable_field},
     placeholder::Placeholder,
 };
 
+use super::{envelope::Typed, keys};
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::iceberg) enum Operation {
+pub(crate) enum Operation {
     /// An insert too, because a snapshot or a replay repeats keys.
     Upsert,
     Delete,
@@ -16,8 +17,8 @@ pub(in crate::iceberg) enum Operation {
     Truncate,
 }
 
-pub(in crate::iceberg) struct Change<'a> {
-    pub(in crate::iceberg) operation: Operation,
+pub(crate) struct Change<'a> {
+    pub(crate) operation: Operation,
     /// The record's key.
     pub(super) key: Data,
     /// The old row, of which only the key columns may be meaningful.

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{
+    ComparisonRequest, Config, Data, Environment, Error, Result, SinkRecord, SinkTables,
+};
 use serde_json::{Value as Json, json};
 
 use super::{
@@ -15,14 +18,11 @@ use super::{
     task::{in_table, route},
 };
 use crate::{
-    api::{ComparisonRequest, Config, Data, Environment, Error, Result, SinkRecord, SinkTables},
-    iceberg::{
-        catalog::{Catalog, Table, TableName},
-        commit::TableWriter,
-        compare,
-        rows::{Key, Leaf},
-        spec::{MAIN, Snapshot},
-    },
+    catalog::{Catalog, Table, TableName},
+    commit::TableWriter,
+    compare,
+    rows::{Key, Leaf},
+    spec::{MAIN, Snapshot},
 };
 
 const MAX_LACKING: usize = 100;
@@ -32,7 +32,7 @@ pub(crate) struct Tables {
     settings: Settings,
     catalog: Catalog,
     /// The columns that describe a row's last record, which a snapshot does not repeat.
-    pub(in crate::iceberg) record_columns: Vec<String>,
+    pub(crate) record_columns: Vec<String>,
 }
 
 impl SinkTables for Tables {
@@ -68,7 +68,7 @@ impl Tables {
         Ok(Self { settings, catalog, record_columns: names.map(str::to_owned).collect() })
     }
 
-    pub(in crate::iceberg) fn listed(&self) -> Vec<String> {
+    pub(crate) fn listed(&self) -> Vec<String> {
         self.settings.tables.iter().map(|(name, _)| name.clone()).collect()
     }
 
@@ -103,17 +103,17 @@ impl Tables {
         Ok(tables.into())
     }
 
-    pub(in crate::iceberg) fn routes_by_value(&self) -> bool {
+    pub(crate) fn routes_by_value(&self) -> bool {
         !self.settings.route.is_empty()
     }
 
     /// The tables that receive a record with this topic and value.
-    pub(in crate::iceberg) fn targets(&self, topic: &str, value: &Data) -> Result<Vec<String>> {
+    pub(crate) fn targets(&self, topic: &str, value: &Data) -> Result<Vec<String>> {
         let route = self.settings.derived_table(topic).or(route(value, &self.settings)?);
         Ok(self.settings.targets(topic, route.as_deref()).map(str::to_owned).collect())
     }
 
-    pub(in crate::iceberg) async fn load(&self, name: &str) -> Result<Option<Mirrored>> {
+    pub(crate) async fn load(&self, name: &str) -> Result<Option<Mirrored>> {
         let Some(table) = self.catalog.load_table(&TableName::parse(name)?).await? else {
             return Ok(None);
         };
@@ -135,7 +135,7 @@ impl Tables {
 }
 
 /// What a record is to a table.
-pub(in crate::iceberg) enum Converted {
+pub(crate) enum Converted {
     Skipped,
     Truncate,
     /// With [`Mirrored::keys`]. An upsert also has its row.
@@ -145,38 +145,38 @@ pub(in crate::iceberg) enum Converted {
 }
 
 /// One table as it was when it was loaded, and the last record that was converted for it.
-pub(in crate::iceberg) struct Mirrored {
-    pub(in crate::iceberg) table: Table,
+pub(crate) struct Mirrored {
+    pub(crate) table: Table,
     layout: Layout,
     keyed: Keyed,
     retired: Retired,
     row: Row,
     branch: String,
     /// For each leaf, whether a record has had its field.
-    pub(in crate::iceberg) is_filled: Vec<bool>,
+    pub(crate) is_filled: Vec<bool>,
     /// The leaves in which the sink cannot store the last record's value, so they always differ.
-    pub(in crate::iceberg) lost: Vec<usize>,
+    pub(crate) lost: Vec<usize>,
     /// The fields that get their columns when the sink next receives a record with them.
-    pub(in crate::iceberg) lacking: BTreeSet<String>,
+    pub(crate) lacking: BTreeSet<String>,
 }
 
 impl Mirrored {
-    pub(in crate::iceberg) fn snapshot(&self) -> Option<&Snapshot> {
+    pub(crate) fn snapshot(&self) -> Option<&Snapshot> {
         self.table.metadata.parent(&self.branch)
     }
 
-    pub(in crate::iceberg) fn leaves(&self) -> &std::sync::Arc<[Leaf]> {
+    pub(crate) fn leaves(&self) -> &std::sync::Arc<[Leaf]> {
         &self.layout.leaves
     }
 
     /// The leaves of a column, or none if the table lacks it.
-    pub(in crate::iceberg) fn find(&self, name: &str) -> std::ops::Range<usize> {
+    pub(crate) fn find(&self, name: &str) -> std::ops::Range<usize> {
         self.layout.find(name).unwrap_or_default()
     }
 
     /// The key that the records have selected. Without a record, it is the table's identifier fields,
     /// or else the source's key `names`.
-    pub(in crate::iceberg) fn key(&self, names: &[String]) -> Key {
+    pub(crate) fn key(&self, names: &[String]) -> Key {
         let (leaves, ids) = (self.leaves(), &self.layout.schema.identifier_field_ids);
         let own = self.keyed.columns().cloned();
         own.or_else(|| Key::new(leaves, ids).filter(|_| !ids.is_empty())).unwrap_or_else(|| Key {
@@ -186,16 +186,16 @@ impl Mirrored {
     }
 
     /// The last record's key, and the one that its row had before, which may be empty.
-    pub(in crate::iceberg) fn keys(&self) -> [&[u8]; 2] {
+    pub(crate) fn keys(&self) -> [&[u8]; 2] {
         [&self.keyed.key, &self.keyed.old_key]
     }
 
-    pub(in crate::iceberg) fn cells(&self) -> &[u8] {
+    pub(crate) fn cells(&self) -> &[u8] {
         &self.row.cells
     }
 
     /// [`Error::Data`] means that not even the record's key fits the table.
-    pub(in crate::iceberg) fn convert(
+    pub(crate) fn convert(
         &mut self,
         sink_tables: &Tables,
         record: SinkRecord,

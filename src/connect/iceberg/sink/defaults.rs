@@ -1,11 +1,9 @@
 //! Reads a column's `write-default`, which is in the specification's JSON single-value serialization.
 
+use ottla_connect_api::{Value, placeholder::from_hex};
 use serde_json::Value as Json;
 
-use crate::{
-    api::{Value, placeholder::from_hex},
-    iceberg::spec::Type,
-};
+use crate::spec::Type;
 
 /// The default as a record without a schema would have it. `None` if it is malformed.
 pub(super) fn parse(json: &Json, kind: &Type) -> Option<Value> {

@@ -1,11 +1,10 @@
 //! Tables that are named after their topics. No I/O.
 
+use ottla_connect_api::{Error, Result};
+
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        commit::TableWriter,
-        spec::{Snapshot, TableMetadata},
-    },
+    commit::TableWriter,
+    spec::{Snapshot, TableMetadata},
 };
 
 /// The property with the topic for which a table was created. Of two topics with one derived name, the

@@ -9,6 +9,7 @@ use std::{
 };
 
 use ottla_client::Partition;
+use ottla_connect_api::{Error, History, Marker, Position, Report, Result, SchemaCache};
 use tokio::time::Instant;
 
 use super::{
@@ -22,15 +23,12 @@ use super::{
     settings::Settings,
 };
 use crate::{
-    api::{Error, History, Marker, Position, Report, Result, SchemaCache},
-    iceberg::{
-        self,
-        catalog::{Catalog, Table, TableName},
-        commit::{Files, Offsets, Source, TOPICS, TableWriter, never_data},
-        rows::Pool,
-        spec::{MAIN, NAME_MAPPING, PartitionSpec, Schema, Snapshot, TableMetadata},
-        upkeep::{Policy, Upkeep},
-    },
+    self as iceberg,
+    catalog::{Catalog, Table, TableName},
+    commit::{Files, Offsets, Source, TOPICS, TableWriter, never_data},
+    rows::Pool,
+    spec::{MAIN, NAME_MAPPING, PartitionSpec, Schema, Snapshot, TableMetadata},
+    upkeep::{Policy, Upkeep},
 };
 
 /// Upkeep rewrites a busy mirror every few commits, and each snapshot retains the files of its time.

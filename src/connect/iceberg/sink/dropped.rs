@@ -6,13 +6,12 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Error, PinStore, Report, Result, SinkOffsets, TargetId};
+
 use super::settings::Settings;
 use crate::{
-    api::{Error, PinStore, Report, Result, SinkOffsets, TargetId},
-    iceberg::{
-        catalog::{Catalog, Table, TableName},
-        now,
-    },
+    catalog::{Catalog, Table, TableName},
+    now,
 };
 
 pub(super) struct DroppedTables {

@@ -4,19 +4,19 @@
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
+use ottla_connect_api::{
+    Config, Data, Error, Field, Header, Lossy, Problem, Result, Schema, SchemaRef, SinkRecord,
+    Type, Value,
+    headers::{SEND_UNCHANGED, TRUNCATE_HEADER},
+    logical,
+    placeholder::Placeholder,
+};
 use ottla_data::converter::{avro, json};
 
 use super::{
     change::{self, Change, Operation},
     evolve::Rules,
     inexact, keys, values,
-};
-use crate::api::{
-    Config, Data, Error, Field, Header, Lossy, Problem, Result, Schema, SchemaRef, SinkRecord,
-    Type, Value,
-    headers::{SEND_UNCHANGED, TRUNCATE_HEADER},
-    logical,
-    placeholder::Placeholder,
 };
 
 /// A value, and its schema if it has one.
@@ -104,7 +104,7 @@ impl<'a> Typed<'a> {
 
 /// A record as the fields of a row.
 #[derive(Default)]
-pub(in crate::iceberg) struct Input<'a> {
+pub(crate) struct Input<'a> {
     /// Null if the value has a column of its own.
     pub(super) value: Data,
     pub(super) added: Vec<(Cow<'a, str>, Data)>,
@@ -121,7 +121,7 @@ pub(in crate::iceberg) struct Input<'a> {
 }
 
 impl Input<'_> {
-    pub(in crate::iceberg) fn operation(&self) -> Option<Operation> {
+    pub(crate) fn operation(&self) -> Option<Operation> {
         self.change.as_ref().map(|it| it.operation)
     }
 

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexMap;
+use ottla_connect_api::{self as api, Error, Lossy, LossyModes, Result, Value, logical};
 use serde_json::Value as Json;
 
 use super::{
@@ -15,10 +16,7 @@ use super::{
     units::{self, Unit},
     values,
 };
-use crate::{
-    api::{self, Error, Lossy, LossyModes, Result, Value, logical},
-    iceberg::spec::{Field, PartitionSpec, Schema, Type},
-};
+use crate::spec::{Field, PartitionSpec, Schema, Type};
 
 const MAX_PRECISION: u8 = 38;
 pub(super) const RESERVED_COLUMNS: [&str; 5] =

@@ -1,12 +1,13 @@
 //! Reads the headers with which an exact copy marks a field that cannot represent its value. No I/O.
 
+use ottla_connect_api::{
+    Data, Lossy, Record, Schema, Value,
+    headers::{exact_field, exact_value},
+};
+
 use super::{
     envelope::Typed,
     evolve::{self, Rules},
-};
-use crate::api::{
-    Data, Lossy, Record, Schema, Value,
-    headers::{exact_field, exact_value},
 };
 
 const BITS: &str = "io.debezium.data.Bits";

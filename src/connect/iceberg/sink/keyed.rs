@@ -5,30 +5,29 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Data, Error, Result};
+
 use super::{
     change::{Change, Operation},
     envelope::{Input, Typed},
     layout::{Layout, Row},
 };
 use crate::{
-    api::{Data, Error, Result},
-    iceberg::{
-        rows::{Key, cells},
-        spec::{Field, Schema, Type},
-    },
+    rows::{Key, cells},
+    spec::{Field, Schema, Type},
 };
 
 const SET_COLUMNS: &str = "iceberg.table.NAME.id-columns";
 
 /// Converts the changes of one table.
-pub(in crate::iceberg) struct Keyed {
+pub(crate) struct Keyed {
     id_columns: Vec<String>,
     /// The key's columns in the layout of the last change, with the names that select them.
     columns: Option<(Key, Vec<String>)>,
     /// Whether the first record's key has selected them.
     is_inferred: bool,
     /// The key of the last change.
-    pub(in crate::iceberg) key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     /// The key that its row had before, if it is an update of the key columns. Otherwise empty.
     pub(super) old_key: Vec<u8>,
     /// Whether a row's record key has differed from its key column. Such a key names no row.
@@ -40,7 +39,7 @@ pub(in crate::iceberg) struct Keyed {
 }
 
 impl Keyed {
-    pub(in crate::iceberg) fn new(id_columns: Vec<String>) -> Self {
+    pub(crate) fn new(id_columns: Vec<String>) -> Self {
         Self {
             id_columns,
             columns: None,
@@ -59,7 +58,7 @@ impl Keyed {
     }
 
     /// `None` before the first change.
-    pub(in crate::iceberg) fn columns(&self) -> Option<&Key> {
+    pub(crate) fn columns(&self) -> Option<&Key> {
         self.columns.as_ref().map(|it| &it.0)
     }
 
@@ -110,7 +109,7 @@ impl Keyed {
     }
 
     /// Adds the key columns that only the record's key has to the row. A table has a `layout`.
-    pub(in crate::iceberg) fn complete(&mut self, layout: Option<&Layout>, input: &mut Input<'_>) {
+    pub(crate) fn complete(&mut self, layout: Option<&Layout>, input: &mut Input<'_>) {
         let Some(change) = input.change.as_ref().filter(|it| it.operation == Operation::Upsert)
         else {
             return;
@@ -138,7 +137,7 @@ impl Keyed {
     }
 
     /// Sets [`Self::key`], and `row`. That has only the key's cells unless the change is an upsert.
-    pub(in crate::iceberg) fn split(
+    pub(crate) fn split(
         &mut self,
         layout: &Layout,
         input: &Input<'_>,

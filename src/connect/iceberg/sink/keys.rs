@@ -1,14 +1,15 @@
 //! The config keys of the Iceberg sink.
 
-use super::evolve::RESERVED_COLUMNS;
-use crate::api::{
+use ottla_connect_api::{
     Config, ConfigDef,
     Importance::{High, Medium},
     Key,
     KeyType::{Boolean, Int, List, Long, Password, String as Text},
     Problem, ignored_keys,
 };
-pub(super) use crate::iceberg::rows::WRITE_PROPERTIES;
+
+use super::evolve::RESERVED_COLUMNS;
+pub(super) use crate::rows::WRITE_PROPERTIES;
 
 pub(super) const TABLES: &str = "iceberg.tables";
 pub(super) const NAMESPACE: &str = "ottla.tables.namespace";

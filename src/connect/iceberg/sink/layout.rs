@@ -2,6 +2,8 @@
 
 use std::{ops::Range, sync::Arc};
 
+use ottla_connect_api::{Error, Lossy, Result, Value};
+
 use super::{
     change::Change,
     defaults,
@@ -12,11 +14,8 @@ use super::{
     values::{self, Scalar},
 };
 use crate::{
-    api::{Error, Lossy, Result, Value},
-    iceberg::{
-        rows::{Key, Leaf, head},
-        spec::{Field, Literal, PartitionSpec, PartitionValues, Schema, Type},
-    },
+    rows::{Key, Leaf, head},
+    spec::{Field, Literal, PartitionSpec, PartitionValues, Schema, Type},
 };
 
 /// The largest row, as cells. A null struct in a list has a cell for each of its leaves.
@@ -84,13 +83,13 @@ struct Place<'a> {
 
 /// One record as cells. It is reused for the next.
 #[derive(Default)]
-pub(in crate::iceberg) struct Row {
-    pub(in crate::iceberg) cells: Vec<u8>,
+pub(crate) struct Row {
+    pub(crate) cells: Vec<u8>,
     pub(super) partition: PartitionValues,
     /// The leaves whose values have had an allowed loss.
     pub(super) lossy_leaves: Vec<usize>,
     /// The top-level columns for which a change has the placeholder. Each is null if it may be.
-    pub(in crate::iceberg) unchanged: Vec<i32>,
+    pub(crate) unchanged: Vec<i32>,
     /// The values of the partition's source columns, by field ID.
     sources: Vec<(i32, Literal)>,
     /// For each open struct, which columns have a value.
@@ -108,11 +107,11 @@ impl Row {
     }
 }
 
-pub(in crate::iceberg) struct Layout {
+pub(crate) struct Layout {
     pub(super) schema: Schema,
     pub(super) spec: PartitionSpec,
     pub(super) names: Names,
-    pub(in crate::iceberg) leaves: Arc<[Leaf]>,
+    pub(crate) leaves: Arc<[Leaf]>,
     root: Group,
 }
 

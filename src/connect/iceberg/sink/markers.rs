@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_client::Partition;
-
-use crate::api::{Marker, Origin, Phase};
+use ottla_connect_api::{Marker, Origin, Phase};
 
 /// By topic, those of its latest repair, in their order.
 #[derive(Default)]

@@ -34,6 +34,11 @@ use std::{
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
+use ottla_connect_api::{
+    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, History, OnRepair,
+    OnUnchanged, Problem, RawConfig, Result, SinkConnector, SinkTables, SinkTask, TaskContext,
+    Validation, with_prefix,
+};
 use ottla_core::base::TopicId;
 
 pub(super) use self::compared::{Converted, Mirrored, Tables};
@@ -46,11 +51,6 @@ use super::{
     catalog::{self, Catalog, TableName},
     commit::TableWriter,
     rows::{FORMAT, WriteOptions},
-};
-use crate::api::{
-    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, History, OnRepair,
-    OnUnchanged, Problem, RawConfig, Result, SinkConnector, SinkTables, SinkTask, TaskContext,
-    Validation, with_prefix,
 };
 
 pub(super) struct IcebergSink;

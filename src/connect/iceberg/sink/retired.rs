@@ -4,15 +4,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ottla_connect_api::{Error, Result};
 use serde_json::{Value as Json, json};
 
 use super::layout::Layout;
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        commit::TableWriter,
-        spec::{Change, Field, TableMetadata, Update},
-    },
+    commit::TableWriter,
+    spec::{Change, Field, TableMetadata, Update},
 };
 
 /// Starts the property with a dropped column's name, and the time of its drop. Its ID follows.

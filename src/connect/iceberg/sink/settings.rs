@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeSet, sync::LazyLock, time::Duration};
 
+use ottla_connect_api::{
+    Config, Error, Lossy, LossyModes, Problem, RawConfig, SinkRecord, java_regex::JavaRegex,
+    with_prefix,
+};
 use ottla_core::base::shell_word;
 use regex::Regex;
 
@@ -15,15 +19,9 @@ use super::{
     layout::Layout,
 };
 use crate::{
-    api::{
-        Config, Error, Lossy, LossyModes, Problem, RawConfig, SinkRecord, java_regex::JavaRegex,
-        with_prefix,
-    },
-    iceberg::{
-        catalog::TableName,
-        rows::{Formats, WriteOptions},
-        spec::{NAME_MAPPING, TableMetadata},
-    },
+    catalog::TableName,
+    rows::{Formats, WriteOptions},
+    spec::{NAME_MAPPING, TableMetadata},
 };
 
 const ISOLATION: &str = "consumer.override.isolation.level";
@@ -46,7 +44,7 @@ impl Selector {
     }
 }
 
-pub(in crate::iceberg) struct Settings {
+pub(crate) struct Settings {
     /// Each table's name, and its records. Empty if routing is dynamic.
     pub(super) tables: Vec<(String, Selector)>,
     /// That of the tables that are named after the topics which no listed table receives.
@@ -75,7 +73,7 @@ pub(in crate::iceberg) struct Settings {
 }
 
 impl Settings {
-    pub(in crate::iceberg) fn new(config: &Config) -> Result<Self, Problem> {
+    pub(crate) fn new(config: &Config) -> Result<Self, Problem> {
         let group = consumer_group(config)?;
         let is_partitioning =
             |key: &&String| key.starts_with(keys::TABLE) && key.ends_with(".partition-by");
@@ -238,7 +236,7 @@ impl Settings {
     }
 
     /// A record as a row or a change. The inner error is the reason to skip it.
-    pub(in crate::iceberg) fn input(
+    pub(crate) fn input(
         &self,
         mut record: SinkRecord,
     ) -> Result<Result<Input<'_>, &'static str>, Error> {
@@ -265,14 +263,14 @@ impl Settings {
     }
 
     /// Converts the changes of a mirror's table.
-    pub(in crate::iceberg) fn keyed(&self, table: &str) -> Keyed {
+    pub(crate) fn keyed(&self, table: &str) -> Keyed {
         let names =
             self.table_key(table, "id-columns", keys::ID_COLUMNS).unwrap_or_default().split(',');
         Keyed::new(names.map(str::trim).filter(|it| !it.is_empty()).map(Into::into).collect())
     }
 
     /// How records become rows of the table's current schema.
-    pub(in crate::iceberg) fn layout(&self, table: &TableMetadata) -> Result<Layout, Error> {
+    pub(crate) fn layout(&self, table: &TableMetadata) -> Result<Layout, Error> {
         let rules = Rules { has_defaults: table.format_version() > 2, ..self.rules };
         let names = Names::new(rules, table.properties.get(NAME_MAPPING));
         Layout::new(table.schema().clone(), table.spec().clone(), names).map_err(Error::fatal)
@@ -285,7 +283,7 @@ impl Settings {
         self.config.get(keys::CONTROL_TOPIC).filter(|_| !is_cleared)
     }
 
-    pub(in crate::iceberg) fn branch(&self, table: &str) -> Option<&str> {
+    pub(crate) fn branch(&self, table: &str) -> Option<&str> {
         self.table_key(table, "commit-branch", keys::BRANCH).filter(|it| !it.is_empty())
     }
 

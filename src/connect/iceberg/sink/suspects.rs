@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::Report;
+
 use super::mirror::Place;
-use crate::{
-    api::Report,
-    iceberg::{commit::Source, now},
-};
+use crate::{commit::Source, now};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Kind {

@@ -3,8 +3,9 @@
 //! The reference is `IcebergSinkConfig` of its releases 0.4.0 to 0.6.19. Apache's sink ignores these
 //! keys, so they have no effect under its class.
 
+use ottla_connect_api::{Config, ConfigDef, Problem, RawConfig, ignored_keys};
+
 use super::keys;
-use crate::api::{Config, ConfigDef, Problem, RawConfig, ignored_keys};
 
 pub(super) const CLASS: &str = "io.tabular.iceberg.connect.IcebergSinkConnector";
 const GROUP: &str = "iceberg.control.group-id";

@@ -2,11 +2,10 @@
 //!
 //! Iceberg has no type for them, so the column's comment states the unit of its first time.
 
+use ottla_connect_api::{self as api, Schema};
+
 use super::values::{DAY_NANOS, MILLI_NANOS, time_unit};
-use crate::{
-    api::{self, Schema},
-    iceberg::spec::{Field, Type},
-};
+use crate::spec::{Field, Type};
 
 const LABEL: &str = "Unit: ";
 

@@ -8,19 +8,17 @@ use std::borrow::Cow;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bigdecimal::{BigDecimal, RoundingMode, ToPrimitive as _};
 use jiff::{civil, fmt::temporal::Pieces};
+use ottla_connect_api::{
+    Error, Lossy, Result, Schema, Value,
+    calendar::{INFINITY, NEGATIVE_INFINITY, days_from_civil},
+    logical,
+};
 use ottla_data::{api::LOGICAL_TYPE, converter::json};
 
 use super::{envelope::Typed, evolve::Rules};
 use crate::{
-    api::{
-        Error, Lossy, Result, Schema, Value,
-        calendar::{INFINITY, NEGATIVE_INFINITY, days_from_civil},
-        logical,
-    },
-    iceberg::{
-        rows::signed,
-        spec::{Literal, Type},
-    },
+    rows::signed,
+    spec::{Literal, Type},
 };
 
 const VARIABLE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";

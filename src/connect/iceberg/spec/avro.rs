@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_file::avro_file::{FileReader, malformed};
 use ottla_data::converter::avro::write_long;
 use ottla_schema::avro::{Blocks, Reader};
 use serde_json::{Value as Json, json};
-
-use crate::{
-    api::{Error, Result},
-    avro_file::{FileReader, malformed},
-};
 
 /// A manifest's schema has about half as many levels.
 const MAX_LEVELS: usize = 16;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::{Error, Result};
 use ottla_data::converter::avro::{write_bytes, write_long};
 use serde_json::{Value as Json, json};
 
@@ -10,7 +11,6 @@ use super::{
     avro::{Datum, invalid_field, list, optional, record, required, write_list, write_optional},
     decimal_bytes,
 };
-use crate::api::{Error, Result};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Content {

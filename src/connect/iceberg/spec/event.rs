@@ -5,13 +5,13 @@
 
 use std::borrow::Cow;
 
+use ottla_connect_api::{Error, Result};
 use serde_json::Value as Json;
 
 use super::{
     DataFile, TableMetadata,
     avro::{Datum, read_record},
 };
-use crate::api::{Error, Result};
 
 const MAGIC: &[u8] = &[0xC2, 0x01];
 const DATA_WRITTEN: i32 = 1;
@@ -113,7 +113,7 @@ impl<'a> Announcement<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::iceberg::{
+    use crate::{
         commit::fixtures::schema,
         spec::{Literal, PartitionSpec},
     };

@@ -1,5 +1,7 @@
 //! Manifests: the files of one partition spec, each with the snapshot that added or removed it.
 
+use ottla_connect_api::Result;
+use ottla_connect_file::avro_file::{Codec, FileWriter};
 use ottla_data::converter::avro::write_long;
 use serde_json::json;
 
@@ -7,10 +9,6 @@ use super::{
     DataFile, Literal, ManifestFile, Snapshot, TableMetadata, Type,
     avro::{invalid_field, optional, read_file, record, required, write_optional},
     manifest_list::FieldSummary,
-};
-use crate::{
-    api::Result,
-    avro_file::{Codec, FileWriter},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,14 +1,12 @@
 //! Manifest lists: the manifests of one snapshot.
 
+use ottla_connect_api::Result;
+use ottla_connect_file::avro_file::{Codec, FileWriter};
 use ottla_data::converter::avro::{write_bytes, write_long};
 
 use super::{
     Snapshot,
     avro::{Datum, list, optional, read_file, record, required, write_list, write_optional},
-};
-use crate::{
-    api::Result,
-    avro_file::{Codec, FileWriter},
 };
 
 /// The range of one partition field in a manifest.

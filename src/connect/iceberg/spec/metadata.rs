@@ -5,11 +5,11 @@ use std::{
     str::FromStr,
 };
 
+use ottla_connect_api::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 
 use super::{ManifestFile, PartitionSpec, Schema, Type, partition::FIRST_FIELD_ID};
-use crate::api::{Error, Result};
 
 /// The branch that readers see by default.
 pub(crate) const MAIN: &str = "main";

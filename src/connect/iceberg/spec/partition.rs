@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use ottla_connect_api::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 use super::{Literal, Schema, Type};
-use crate::api::{Error, Result};
 
 pub(super) const FIRST_FIELD_ID: i32 = 1000;
 const HOUR_MICROS: i64 = 3_600_000_000;

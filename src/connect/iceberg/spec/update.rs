@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::Result;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 use super::{MAIN, Schema, Snapshot, SnapshotRef, TableMetadata, metadata::NEXT_ROW_ID};
-use crate::api::Result;
 
 const DEFAULT_PREVIOUS_VERSIONS: usize = 100;
 

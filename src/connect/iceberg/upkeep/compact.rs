@@ -5,17 +5,15 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
+use ottla_connect_api::{Error, Result};
 use tokio::sync::Semaphore;
 
 use super::{Policy, merge::Merges};
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        catalog::Table,
-        commit::{DataName, TableWriter, is_copy_on_write, select_merge},
-        rows::{DeleteFile, Deletes, Stored},
-        spec::{Entry, Literal, ManifestFile, TableMetadata},
-    },
+    catalog::Table,
+    commit::{DataName, TableWriter, is_copy_on_write, select_merge},
+    rows::{DeleteFile, Deletes, Stored},
+    spec::{Entry, Literal, ManifestFile, TableMetadata},
 };
 
 const MIN_FILES: usize = 8;

@@ -5,14 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use ottla_connect_api::{Error, Result};
 use parking_lot::Mutex;
 
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        commit::TableWriter,
-        spec::{Change, MAIN, RefKind, Snapshot, SnapshotRef, TableMetadata, Update},
-    },
+    commit::TableWriter,
+    spec::{Change, MAIN, RefKind, Snapshot, SnapshotRef, TableMetadata, Update},
 };
 
 /// Every table that the sink creates has this property.
@@ -187,7 +185,7 @@ fn expired(table: &TableMetadata, own_branch: &str, now_ms: i64) -> Result<Vec<i
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::iceberg::spec::{PartitionSpec, Schema};
+    use crate::spec::{PartitionSpec, Schema};
 
     #[test]
     fn a_long_history_is_limited_on_request_and_reported_otherwise() {

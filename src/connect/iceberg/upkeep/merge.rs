@@ -6,16 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
+use ottla_connect_api::Result;
 
 use super::Policy;
 use crate::{
-    api::Result,
-    iceberg::{
-        catalog::Table,
-        commit::{Edit, Plan, PlantedBug, TableWriter, WrittenFile, rewrite, write_deletes},
-        rows::{DeleteFile, Deletes, Listing, Positions, Stored},
-        spec::Snapshot,
-    },
+    catalog::Table,
+    commit::{Edit, Plan, PlantedBug, TableWriter, WrittenFile, rewrite, write_deletes},
+    rows::{DeleteFile, Deletes, Listing, Positions, Stored},
+    spec::Snapshot,
 };
 
 /// A file as a merge has read it.

@@ -13,6 +13,7 @@ mod tests;
 
 use std::time::Duration;
 
+use ottla_connect_api::{Error, Report, Result};
 use tokio::{
     sync::Semaphore,
     task::JoinHandle,
@@ -25,7 +26,6 @@ use super::{
     rows::Formats,
     spec::TableMetadata,
 };
-use crate::api::{Error, Report, Result};
 
 /// How long a file stays after the last snapshot that references it, for scans in progress.
 const DEFAULT_GRACE: Duration = Duration::from_secs(3600);

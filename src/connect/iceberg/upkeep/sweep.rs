@@ -6,23 +6,21 @@
 use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
+use ottla_connect_api::Result;
 
 use crate::{
-    api::Result,
-    iceberg::{
-        catalog::PARALLEL_REQUESTS,
-        commit::{DataName, Layout, PlantedBug, TableWriter},
-    },
+    catalog::PARALLEL_REQUESTS,
+    commit::{DataName, Layout, PlantedBug, TableWriter},
 };
 
 #[derive(Default)]
-pub(in crate::iceberg) struct Sweeper {
+pub(crate) struct Sweeper {
     /// The names that the last sweep found.
     marked: BTreeSet<String>,
 }
 
 impl Sweeper {
-    pub(in crate::iceberg) async fn run(&mut self, writer: &TableWriter) -> Result<()> {
+    pub(crate) async fn run(&mut self, writer: &TableWriter) -> Result<()> {
         let mut table = writer.table();
         let layout = writer.layout(&table.metadata);
         // The listing precedes the metadata, so the ledger knows every writer of a listed file.

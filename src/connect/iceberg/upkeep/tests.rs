@@ -3,7 +3,7 @@
 use std::{ops::Range, path::Path};
 
 use super::*;
-use crate::iceberg::{
+use crate::{
     catalog::TableName,
     commit::{
         fixtures::{append, assert_rows, create, directory_catalog, files, schema, source, write},

@@ -2,19 +2,18 @@
 
 use std::{borrow::Cow, sync::LazyLock};
 
+use ottla_connect_api::{
+    Data, Error, Origin, Record, Result, Schema, SinkRecord, Type, Value,
+    headers::{SNAPSHOT_PENDING_HEADER, exact_value, is_merged, unavailable_field},
+};
+
 use super::{
     Flavor, locks,
     options::{KeyMode, Operation, Options},
     source::{self, Source},
     values::{self, Logical, Unit},
 };
-use crate::{
-    api::{
-        Data, Error, Origin, Record, Result, Schema, SinkRecord, Type, Value,
-        headers::{SNAPSHOT_PENDING_HEADER, exact_value, is_merged, unavailable_field},
-    },
-    jdbc::time::MICROS_PER_DAY,
-};
+use crate::time::MICROS_PER_DAY;
 
 /// PostgreSQL's limit for a table.
 const MAX_COLUMNS: usize = 1600;

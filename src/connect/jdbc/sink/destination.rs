@@ -1,5 +1,7 @@
 //! A task's session on the destination, with what the task has learned through it.
 
+use ottla_connect_api::{Result, SinkRecord};
+
 use super::{
     findings::Inspector,
     integrity::Permission,
@@ -12,10 +14,7 @@ use super::{
     writer::{Failures, State, Writer},
     writers::Noted,
 };
-use crate::{
-    api::{Result, SinkRecord},
-    jdbc::session::Session,
-};
+use crate::session::Session;
 
 pub(super) struct Destination {
     pub(super) client: Session,

@@ -5,6 +5,9 @@
 //! No event describes what an added column holds in the source's older rows. They get the field's
 //! default. If that may be wrong, the status names the column.
 
+use ottla_connect_api::{Error, Result, Type, Value};
+use ottla_connect_database::postgres::quote_literal;
+
 use super::{
     change::{Cell, Change},
     freeze, locks, mysql,
@@ -15,11 +18,7 @@ use super::{
     values::{self, Logical, RowFormat, Unit},
     widening::{self, Need},
 };
-use crate::{
-    api::{Error, Result, Type, Value},
-    jdbc::session::{Cause, Dialect, Fault, Session},
-    postgres::quote_literal,
-};
+use crate::session::{Cause, Dialect, Fault, Session};
 
 /// Creates the table or adds columns, so that it has all fields of `change`.
 pub(super) async fn define(

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_client::Partition;
+use ottla_connect_api::{Report, SinkRecord};
 
 use super::{
     change,
@@ -13,10 +14,7 @@ use super::{
     statement::{Count, Statement},
     table::Table,
 };
-use crate::{
-    api::{Report, SinkRecord},
-    jdbc::session::Dialect,
-};
+use crate::session::Dialect;
 
 /// The findings of one transaction.
 #[derive(Default)]

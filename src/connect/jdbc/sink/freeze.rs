@@ -8,12 +8,10 @@
 
 use bytes::Bytes;
 use futures::{SinkExt as _, TryStreamExt as _};
+use ottla_connect_api::{Error, Result};
 
 use super::table::{Generation, Table};
-use crate::{
-    api::{Error, Result},
-    jdbc::session::{Dialect, Fault, Session},
-};
+use crate::session::{Dialect, Fault, Session};
 
 /// The rows pass through the task in parts of this size, because one session cannot read and write
 /// concurrently, and no other sees them.

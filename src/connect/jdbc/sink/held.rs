@@ -6,10 +6,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use ottla_client::Partition;
+use ottla_connect_api::{Origin, SinkOffsets, SinkRecord};
 use tokio::time::Instant;
 
 use super::change;
-use crate::api::{Origin, SinkOffsets, SinkRecord};
 
 /// How long a record waits for the next one of its partition.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,6 +8,8 @@
 
 use std::collections::BTreeSet;
 
+use ottla_connect_api::{Error, Report, Result, SinkRecord};
+use ottla_connect_database::postgres::{Client, classify};
 use tokio_postgres::types::Type;
 
 use super::{
@@ -17,11 +19,7 @@ use super::{
     row::Row,
     table::{Catalog, Table},
 };
-use crate::{
-    api::{Error, Report, Result, SinkRecord},
-    jdbc::session::{Dialect, Fault, Session},
-    postgres::{Client, classify},
-};
+use crate::session::{Dialect, Fault, Session};
 
 const PROBLEM_PREFIX: &str = "unchecked ";
 

@@ -7,13 +7,11 @@
 use std::time::Duration;
 
 use ottla_client::Partition;
+use ottla_connect_api::{Error, Result};
 use tokio::time::{Instant, sleep};
 
 use super::{options::Options, table::TableName};
-use crate::{
-    api::{Error, Result},
-    jdbc::session::{Cause, Dialect, Fault, Session},
-};
+use crate::session::{Cause, Dialect, Fault, Session};
 
 /// How long a previous owner has to release a lock before its session is terminated.
 const GRACE: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 2000 });

@@ -43,6 +43,11 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
+use ottla_connect_api::{
+    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, History, OnRepair,
+    OnUnchanged, Problem, RawConfig, Result, SinkConnector, SinkTask, TaskContext, Validation,
+};
+use ottla_connect_database::transport::ConnectCause;
 use ottla_core::base::TopicId;
 
 use self::{
@@ -53,13 +58,6 @@ use self::{
 use super::{
     connection::{self, CATALOG_TIMEOUT, Database, within},
     session::Session,
-};
-use crate::{
-    api::{
-        ChangedDefault, Config, ConfigDef, Connector, Environment, Error, History, OnRepair,
-        OnUnchanged, Problem, RawConfig, Result, SinkConnector, SinkTask, TaskContext, Validation,
-    },
-    transport::ConnectCause,
 };
 
 /// Whose keys and defaults the connector has.

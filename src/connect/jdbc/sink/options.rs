@@ -3,24 +3,22 @@
 use std::borrow::Cow;
 
 use jiff::tz::TimeZone;
+use ottla_connect_api::{
+    Config, ConfigDef, Importance, Key,
+    KeyType::{self, Boolean, Int, List},
+    LossyModes, Problem,
+    placeholder::Placeholder,
+};
 
 use super::{
     Flavor,
     source::{self, Source},
 };
 use crate::{
-    api::{
-        Config, ConfigDef, Importance, Key,
-        KeyType::{self, Boolean, Int, List},
-        LossyModes, Problem,
-        placeholder::Placeholder,
-    },
-    jdbc::{
-        DEFAULT_PROGRESS_TABLE,
-        connection::{self, Database},
-        session::Dialect,
-        time,
-    },
+    DEFAULT_PROGRESS_TABLE,
+    connection::{self, Database},
+    session::Dialect,
+    time,
 };
 
 const PLACEHOLDER: &str = "unavailable.value.placeholder";
@@ -341,7 +339,7 @@ impl Options {
     }
 
     /// The quoted name of a field's new column.
-    pub(super) fn column_name(&self, field: &str) -> crate::api::Result<String> {
+    pub(super) fn column_name(&self, field: &str) -> ottla_connect_api::Result<String> {
         self.dialect().identifier(&self.fold(field))
     }
 
@@ -363,7 +361,7 @@ impl Options {
         &self,
         topic: &str,
         source: Option<&Source<'_>>,
-    ) -> crate::api::Result<String> {
+    ) -> ottla_connect_api::Result<String> {
         source::substitute(self.table_name(topic), source)
     }
 
@@ -393,10 +391,11 @@ mod tests {
 
     #[test]
     fn only_a_copy_by_key_with_deletes_and_its_own_table_is_replaced() {
-        use crate::api::{
+        use ottla_connect_api::{
             OnRepair::{Appends, KeepsRows, Replaces},
             SinkConnector as _,
         };
+
         let copy = "connection.url=jdbc:postgresql://h/d connection.username=u topics=a,b \
                     insert.mode=upsert primary.key.mode=record_key delete.enabled=true";
         for (keys, on_repair, isolates_topics) in [

@@ -5,8 +5,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ottla_client::Partition;
-
-use crate::api::{Error, FailedTopic, SinkOffsets, SinkRecord};
+use ottla_connect_api::{Error, FailedTopic, SinkOffsets, SinkRecord};
 
 #[derive(Default)]
 pub(super) struct Paused {

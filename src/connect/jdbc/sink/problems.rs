@@ -4,13 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_connect_api::{History, Report, Result};
+
 use super::{options::Options, table::TableName};
 use crate::{
-    api::{History, Report, Result},
-    jdbc::{
-        connection::not_data,
-        session::{Fault, Session},
-    },
+    connection::not_data,
+    session::{Fault, Session},
 };
 
 /// Messages by key.

@@ -20,6 +20,9 @@ use std::{
 };
 
 use ottla_client::Partition;
+use ottla_connect_api::{
+    self as api, Error, History, Mark, Positions, Report, Result, SinkOffsets,
+};
 use ottla_core::base::TopicId;
 use tokio::time::Instant;
 
@@ -29,11 +32,8 @@ use super::{
     table::TableName,
 };
 use crate::{
-    api::{self, Error, History, Mark, Positions, Report, Result, SinkOffsets},
-    jdbc::{
-        connection::not_data,
-        session::{Cause, Fault, Session, TextRow},
-    },
+    connection::not_data,
+    session::{Cause, Fault, Session, TextRow},
 };
 
 /// A stored format: released tables have these columns.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Error, Lossy, Result, Value, headers::SEND_UNCHANGED};
+
 use super::{
     change::Change,
     dependencies::Order,
@@ -10,10 +12,7 @@ use super::{
     table::{Column, Generation, Table},
     values::{self, RowFormat},
 };
-use crate::{
-    api::{Error, Lossy, Result, Value, headers::SEND_UNCHANGED},
-    jdbc::session::Dialect,
-};
+use crate::session::Dialect;
 
 /// What determines a statement's text. Columns are indexes into one description of the table.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
+use ottla_connect_api::{Error, Record, Result};
 use serde::{Deserialize, Serialize};
 
 use super::change;
-use crate::api::{Error, Record, Result};
 
 /// The names in a change event's `source`. A stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

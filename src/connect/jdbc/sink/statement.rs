@@ -3,6 +3,7 @@
 use std::{iter, ops::Range};
 
 use futures::{FutureExt as _, future::Either};
+use ottla_connect_database::postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
@@ -12,10 +13,7 @@ use super::{
     row::{Row, Shape},
     table::{Column, Generation, Table},
 };
-use crate::{
-    jdbc::session::{Fault, Session},
-    postgres::Client,
-};
+use crate::session::{Fault, Session};
 
 /// What a statement's row count means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

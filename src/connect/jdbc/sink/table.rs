@@ -3,6 +3,8 @@
 use std::fmt;
 
 use indexmap::IndexMap;
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::postgres::{Client, classify, quote_identifier, quote_table};
 use tokio_postgres::Statement;
 
 use super::{
@@ -11,11 +13,7 @@ use super::{
     options::Options,
     widening::Kind,
 };
-use crate::{
-    api::{Error, Result},
-    jdbc::session::{Dialect, Fault, Session},
-    postgres::{Client, classify, quote_identifier, quote_table},
-};
+use crate::session::{Dialect, Fault, Session};
 
 /// The comment of a table that the sink has created. A stored format.
 pub(super) const MARK: &str = "Created by Ottla Connect";

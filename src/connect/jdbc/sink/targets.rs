@@ -11,6 +11,7 @@ use std::{
 };
 
 use ottla_client::Partition;
+use ottla_connect_api::{Error, Origin, Report, Result, SinkRecord};
 
 use super::{
     change,
@@ -20,10 +21,7 @@ use super::{
     widening,
     witness::{self, Verdict, Witnesses},
 };
-use crate::{
-    api::{Error, Origin, Report, Result, SinkRecord},
-    jdbc::session::{Dialect, Session},
-};
+use crate::session::{Dialect, Session};
 
 #[derive(Default)]
 pub(super) struct Targets {

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
+use ottla_connect_api::{
+    Error, FailedTopic, History, Origin, Rejected, Result, SinkOffsets, SinkRecord, SinkTask,
+    TaskContext,
+};
 use ottla_core::base::TopicId;
 
 use super::{
@@ -25,14 +29,8 @@ use super::{
     writers::Noted,
 };
 use crate::{
-    api::{
-        Error, FailedTopic, History, Marker, Origin, Rejected, Result, SinkOffsets, SinkRecord,
-        SinkTask, TaskContext,
-    },
-    jdbc::{
-        connection::{CATALOG_TIMEOUT, Database, not_data, within},
-        session::Dialect,
-    },
+    connection::{CATALOG_TIMEOUT, Database, not_data, within},
+    session::Dialect,
 };
 
 pub(super) async fn start(

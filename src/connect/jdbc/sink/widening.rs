@@ -4,6 +4,7 @@
 //! changes nothing back.
 
 use bigdecimal::BigDecimal;
+use ottla_connect_api::{Schema, Type, logical};
 
 use super::{
     change::{Cell, Change},
@@ -12,10 +13,7 @@ use super::{
     table::{Column, Generation, Table},
     values::{self, Logical, Unit},
 };
-use crate::{
-    api::{Schema, Type, logical},
-    jdbc::session::Dialect,
-};
+use crate::session::Dialect;
 
 /// A type of the sink's own columns, as far as its width matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

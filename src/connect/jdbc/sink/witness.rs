@@ -13,6 +13,7 @@ use std::{
 };
 
 use ottla_client::Partition;
+use ottla_connect_api::{Error, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -21,10 +22,7 @@ use super::{
     progress::{Note, Progress},
     table::{Column, Table, TableName},
 };
-use crate::{
-    api::{Error, Result},
-    jdbc::session::{Cause, Dialect, Fault, Session},
-};
+use crate::session::{Cause, Dialect, Fault, Session};
 
 /// The start of a note's name and of its text. Both are a stored format.
 const PREFIX: &str = "row:";

@@ -5,6 +5,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use ottla_connect_api::{
+    Error, Lossy, Origin, Result, SinkOffsets, SinkRecord, headers::SEND_UNCHANGED,
+};
+
 use super::{
     batch,
     change::{self, Change},
@@ -25,11 +29,8 @@ use super::{
     writers::Noted,
 };
 use crate::{
-    api::{Error, Lossy, Origin, Result, SinkOffsets, SinkRecord, headers::SEND_UNCHANGED},
-    jdbc::{
-        connection::within,
-        session::{Cause, Dialect, Fault, Session},
-    },
+    connection::within,
+    session::{Cause, Dialect, Fault, Session},
 };
 
 /// The limit for one transaction, or for taking locks.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_client::Partition;
+use ottla_connect_api::{Report, Result, SinkRecord};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -16,10 +17,7 @@ use super::{
     table::TableName,
     targets,
 };
-use crate::{
-    api::{Report, Result, SinkRecord},
-    jdbc::session::Session,
-};
+use crate::session::Session;
 
 const NOTE_PREFIX: &str = "writer:";
 

@@ -1,17 +1,15 @@
 //! Maps a result column to a schema, and its text to a value.
 
 use jiff::tz::TimeZone;
+use ottla_connect_api::{
+    Error, Lossy, Result, Schema, Type, Value,
+    calendar::{civil_from_days, days_from_civil},
+    logical,
+};
 use tokio_postgres::types::Type as SqlType;
 
 use super::options::{GRANULARITY, Options};
-use crate::{
-    api::{
-        Error, Lossy, Result, Schema, Type, Value,
-        calendar::{civil_from_days, days_from_civil},
-        logical,
-    },
-    jdbc::{number, session::Dialect, time},
-};
+use crate::{number, session::Dialect, time};
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts from the catalog")]
 pub(super) struct Column {

@@ -3,13 +3,11 @@
 use std::pin::Pin;
 
 use futures::StreamExt as _;
+use ottla_connect_api::Error;
+use ottla_connect_database::mysql;
 use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow, SimpleQueryStream};
 
-use crate::{
-    api::Error,
-    jdbc::session::{Fault, Session},
-    mysql,
-};
+use crate::session::{Fault, Session};
 
 const NAME: &str = "ottla_rows";
 /// The rows of one FETCH. They are streamed, so this does not determine the worker's memory.

@@ -1,6 +1,7 @@
 //! Describes the columns of a table or a query. In a transaction, that also locks them.
 
 use mysql_common::constants::{ColumnFlags, ColumnType};
+use ottla_connect_database::{mysql, postgres::Client};
 use tokio_postgres::types::Type as SqlType;
 
 use super::{
@@ -8,12 +9,8 @@ use super::{
     options::Options,
 };
 use crate::{
-    jdbc::{
-        connection::Database,
-        session::{Fault, Session},
-    },
-    mysql,
-    postgres::Client,
+    connection::Database,
+    session::{Fault, Session},
 };
 
 /// MySQL's number for the character set of bytes.

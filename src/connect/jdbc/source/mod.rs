@@ -13,6 +13,11 @@ mod tables;
 mod task;
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{
+    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, Problem, RawConfig, Result,
+    SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
+    Validation,
+};
 
 use self::{
     options::{GRANULARITY, Options, TASK_TABLES},
@@ -21,11 +26,6 @@ use self::{
     tables::{Input, Table},
 };
 use super::connection::{self, CATALOG_TIMEOUT, within};
-use crate::api::{
-    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, Problem, RawConfig, Result,
-    SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
-    Validation,
-};
 
 pub(super) struct JdbcSource;
 

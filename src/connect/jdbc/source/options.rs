@@ -3,21 +3,19 @@
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
+use ottla_connect_api::{
+    Config, ConfigDef, Error, Importance, Key, KeyType, Lossy, LossyModes, Problem, Result,
+    Sandbox, is_retained,
+};
+use ottla_connect_database::transport::ConnectFailure;
 use ottla_core::base::java_regex;
 use regex::Regex;
 
 use super::columns::Decoder;
 use crate::{
-    api::{
-        Config, ConfigDef, Error, Importance, Key, KeyType, Lossy, LossyModes, Problem, Result,
-        Sandbox, is_retained,
-    },
-    jdbc::{
-        connection::{self, Database},
-        session::Session,
-        time,
-    },
-    transport::ConnectFailure,
+    connection::{self, Database},
+    session::Session,
+    time,
 };
 
 /// The key of a task's config that lists its tables, as JSON.

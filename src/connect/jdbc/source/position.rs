@@ -1,11 +1,9 @@
 //! The position in a table, and its form as a source offset.
 
+use ottla_connect_api::{Error, Result, SourceOffset};
 use serde_json::Value as Json;
 
-use crate::{
-    api::{Error, Result, SourceOffset},
-    jdbc::time::MICROS_PER_SECOND,
-};
+use crate::time::MICROS_PER_SECOND;
 
 /// Every row up to and including this position has been read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

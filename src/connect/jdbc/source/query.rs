@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use jiff::tz::TimeZone;
+use ottla_connect_api::{Error, Field, Result, Schema, SchemaRef, Type, Value};
 
 use super::{
     columns::{self, Column, Decoder},
@@ -14,12 +15,9 @@ use super::{
     tables::Input,
 };
 use crate::{
-    api::{Error, Field, Result, Schema, SchemaRef, Type, Value},
-    jdbc::{
-        connection::not_data,
-        session::{Cause, Dialect, Fault, Session},
-        time,
-    },
+    connection::not_data,
+    session::{Cause, Dialect, Fault, Session},
+    time,
 };
 
 /// MySQL's date before all others, which stands for none.

@@ -2,18 +2,16 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use ottla_connect_api::{Error, Problem, Result, SourcePartition};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::options::Options;
 use crate::{
-    api::{Error, Problem, Result, SourcePartition},
-    jdbc::{
-        DEFAULT_PROGRESS_TABLE,
-        connection::not_data,
-        session::{Dialect, Fault, Session},
-    },
+    DEFAULT_PROGRESS_TABLE,
+    connection::not_data,
+    session::{Dialect, Fault, Session},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

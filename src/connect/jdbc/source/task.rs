@@ -10,6 +10,10 @@ use futures::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
+use ottla_connect_api::{
+    BadRecord, Data, Error, Record, Report, Result, SchemaRef, SourceBatch, SourceOffsets,
+    SourcePartition, SourceTask, TaskContext,
+};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
@@ -21,14 +25,8 @@ use super::{
     tables::{Input, Table},
 };
 use crate::{
-    api::{
-        BadRecord, Data, Error, Record, Report, Result, SchemaRef, SourceBatch, SourceOffsets,
-        SourcePartition, SourceTask, TaskContext,
-    },
-    jdbc::{
-        connection::{CATALOG_TIMEOUT, within},
-        session::Session,
-    },
+    connection::{CATALOG_TIMEOUT, within},
+    session::Session,
 };
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);

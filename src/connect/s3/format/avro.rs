@@ -1,12 +1,10 @@
 //! Avro object container files.
 
+use ottla_connect_api::{Data, Result, SchemaRef};
+use ottla_connect_file::avro_file::{Codec, FileWriter};
 use ottla_data::converter::avro::{self, Options};
 
 use super::Encoder;
-use crate::{
-    api::{Data, Result, SchemaRef},
-    avro_file::{Codec, FileWriter},
-};
 
 /// An estimate of a parsed schema's memory for each byte of its text.
 const SCHEMA_EXPANSION: usize = 8;

@@ -12,8 +12,7 @@ use arrow_array::{
 use arrow_buffer::{NullBuffer, OffsetBuffer, i256};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, Fields, TimeUnit};
 use bytes::Bytes;
-
-use crate::api::{Error, Result, Schema, Type, Value, logical};
+use ottla_connect_api::{Error, Result, Schema, Type, Value, logical};
 
 const MAX_DEPTH: usize = 32;
 const MAX_COLUMNS: usize = 10_000;

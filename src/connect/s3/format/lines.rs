@@ -3,10 +3,10 @@
 use std::{io::Write, sync::Arc};
 
 use flate2::{Compression, write::GzEncoder};
+use ottla_connect_api::{Data, Error, Result, Value};
 use ottla_data::converter::json::{self, Style};
 
 use super::Encoder;
-use crate::api::{Data, Error, Result, Value};
 
 /// How much is buffered before it is compressed.
 const CHUNK_BYTES: usize = 128 << 10;

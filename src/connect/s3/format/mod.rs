@@ -8,6 +8,8 @@ mod parquet;
 pub(super) mod tests;
 
 use ::parquet::basic::{Compression, GzipLevel, ZstdLevel};
+use ottla_connect_api::{Config, Data, Error, Part, Result, SchemaRef};
+use ottla_connect_file::avro_file::Codec;
 use ottla_data::converter::{
     avro::Options,
     json::{DecimalFormat, Style},
@@ -19,10 +21,6 @@ use self::{
     parquet::ParquetEncoder,
 };
 use super::keys::{HEADERS_FORMAT, KEYS_FORMAT};
-use crate::{
-    api::{Config, Data, Error, Part, Result, SchemaRef},
-    avro_file::Codec,
-};
 
 /// Encodes values of one schema.
 pub(super) trait Encoder: Send {

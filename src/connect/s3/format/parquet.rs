@@ -8,10 +8,10 @@ use ::parquet::{
     file::properties::WriterProperties,
 };
 use arrow_array::RecordBatch;
+use ottla_connect_api::{Data, Error, Result, Schema, Value};
 use ottla_core::base::run_blocking_inline;
 
 use super::{Encoder, columns::Column};
-use crate::api::{Data, Error, Result, Schema, Value};
 
 /// Rows are encoded in batches of about this much memory.
 const BATCH_BYTES: usize = 1 << 20;

@@ -5,13 +5,11 @@ use std::{io::Read, sync::Arc};
 use ::parquet::file::reader::{FileReader, SerializedFileReader};
 use bigdecimal::BigDecimal;
 use bytes::Bytes;
+use ottla_connect_api::{Data, Error, Field, Part, Schema, Type, Value, logical};
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use super::Format;
-use crate::{
-    api::{Data, Error, Field, Part, Schema, Type, Value, logical},
-    s3::tests::{config, event, format},
-};
+use crate::tests::{config, event, format};
 
 /// Encodes values, and takes the output after each, as uploads of parts do.
 fn encode(keys: &[(&str, &str)], values: &[Data]) -> (String, Bytes) {
@@ -25,7 +23,7 @@ fn encode(keys: &[(&str, &str)], values: &[Data]) -> (String, Bytes) {
     (format.extension, file.into())
 }
 
-pub(in crate::s3) fn parquet_rows(file: Bytes) -> Vec<String> {
+pub(crate) fn parquet_rows(file: Bytes) -> Vec<String> {
     let reader = SerializedFileReader::new(file).unwrap();
     reader.get_row_iter(None).unwrap().map(|row| row.unwrap().to_string()).collect()
 }
@@ -35,7 +33,7 @@ fn structure<const N: usize>(fields: [(&str, Schema); N]) -> Schema {
 }
 
 /// A row with every type, and one with nulls and empty collections.
-pub(in crate::s3) fn nested_values() -> [Data; 2] {
+pub(crate) fn nested_values() -> [Data; 2] {
     let (of, optional) = (Schema::new, |schema: Schema| schema.with_optional(true));
     let decimal = |digits| optional(logical::decimal(2).with_parameter(logical::PRECISION, digits));
     let point = || structure([("x", of(Type::Int8)), ("in", structure([("y", of(Type::Int16))]))]);

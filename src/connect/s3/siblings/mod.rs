@@ -8,6 +8,7 @@ pub(super) mod tests;
 
 use std::sync::LazyLock;
 
+use ottla_connect_api::{Data, Error, Field, Header, Result, Schema, SchemaRef, Type, Value};
 use ottla_core::base::run_blocking_inline;
 use ottla_data::converter::text;
 
@@ -16,7 +17,6 @@ use super::{
     format::{Encoder, Format},
     projection::is_same,
 };
-use crate::api::{Data, Error, Field, Header, Result, Schema, SchemaRef, Type, Value};
 
 /// Well below the 5 GiB that S3 copies in one request.
 const MAX_OBJECT_BYTES: usize = 1 << 30;

@@ -3,19 +3,17 @@
 use std::{collections::BTreeMap, io::Read};
 
 use bytes::Bytes;
+use ottla_connect_api::*;
 
 use crate::{
-    api::*,
-    s3::{
-        format::tests::parquet_rows,
-        tests::{Fixture, contents, event, format, partitioner, put_all, record, with_field},
-    },
+    format::tests::parquet_rows,
+    tests::{Fixture, contents, event, format, partitioner, put_all, record, with_field},
 };
 
 const JSON: &str = "io.confluent.connect.s3.format.json.JsonFormat";
 
 /// Stores every part of every record as JSON.
-pub(in crate::s3) const ARCHIVE: [(&str, &str); 5] = [
+pub(crate) const ARCHIVE: [(&str, &str); 5] = [
     ("store.kafka.keys", "true"),
     ("store.kafka.headers", "true"),
     ("keys.format.class", JSON),
@@ -34,11 +32,11 @@ fn keyed(key: Data, mut record: SinkRecord) -> SinkRecord {
     record
 }
 
-pub(in crate::s3) fn put(offset: i64, key: &str) -> SinkRecord {
+pub(crate) fn put(offset: i64, key: &str) -> SinkRecord {
     keyed(text(key), record(0, offset, text(&format!("v{offset}"))))
 }
 
-pub(in crate::s3) fn delete(offset: i64, key: &str) -> SinkRecord {
+pub(crate) fn delete(offset: i64, key: &str) -> SinkRecord {
     keyed(text(key), record(0, offset, Data::default()))
 }
 

@@ -5,12 +5,11 @@
 use std::{mem, sync::Arc};
 
 use indexmap::IndexMap;
-use ottla_data::converter::json;
-
-use crate::api::{
+use ottla_connect_api::{
     Adjustment, ChangedDefault, Config, Field, Lossy, LossyModes, RawConfig, Report, Result,
     Schema, SchemaRef, Type, Value, is_retained, loss_rule,
 };
+use ottla_data::converter::json;
 
 pub(super) const EXPAND: &str = "table.expand.json.payload";
 pub(super) const NULLS: &str = "table.json.payload.null.behavior";
@@ -89,7 +88,7 @@ impl Shape {
     }
 }
 
-pub(in crate::transform) fn changed_defaults(section: &RawConfig) -> Vec<ChangedDefault> {
+pub(crate) fn changed_defaults(section: &RawConfig) -> Vec<ChangedDefault> {
     if !section.get(EXPAND).is_some_and(|flag| flag.trim().eq_ignore_ascii_case("true")) {
         return Vec::new();
     }

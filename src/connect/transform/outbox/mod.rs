@@ -4,6 +4,12 @@ mod expand;
 
 use std::sync::Arc;
 
+use ottla_connect_api::java_regex::JavaRegex;
+use ottla_connect_api::{
+    Adjustment, Config, ConfigDef, Data, Error, Field, Header, Key, KeyType, Plugin, Record,
+    Report, Result, Route, Schema, SchemaRef, Transform, Type, Value, logical,
+};
+
 pub(super) use self::expand::changed_defaults;
 use self::expand::{EMPTY_ARRAYS, EXPAND, Expander, NULLS};
 use super::{
@@ -11,11 +17,6 @@ use super::{
     route::Rewriter,
     row::{self, Row, in_field},
     timestamp::debezium_units_per_second,
-};
-use crate::api::java_regex::JavaRegex;
-use crate::api::{
-    Adjustment, Config, ConfigDef, Data, Error, Field, Header, Key, KeyType, Plugin, Record,
-    Report, Result, Route, Schema, SchemaRef, Transform, Type, Value, logical,
 };
 
 const ID: &str = "table.field.event.id";

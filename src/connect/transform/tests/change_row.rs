@@ -1,7 +1,8 @@
 //! What `kafka.txt` cannot show of `DebeziumTransform`.
 
+use ottla_connect_api::Error;
+
 use super::*;
-use crate::api::Error;
 
 const CLASSES: [&str; 2] = [
     "org.apache.iceberg.connect.transforms.DebeziumTransform",

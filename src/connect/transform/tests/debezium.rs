@@ -1,7 +1,8 @@
 //! What `kafka.txt` cannot show of Debezium's transforms, and the former names of keys.
 
+use ottla_connect_api::Error;
+
 use super::*;
-use crate::api::Error;
 
 /// The fixture's outbox event with other values in its row.
 fn event(columns: &Json) -> Record {
@@ -15,7 +16,7 @@ fn event(columns: &Json) -> Record {
 /// The expanded payload, and the keys of the problems. `connector` has keys of the connector.
 fn try_expand(payload: &str, own: &Json, connector: &Json) -> Result<(Json, Vec<String>)> {
     let connector = serde_json::from_value(connector.clone()).unwrap();
-    let mut config = json!(crate::transform::inherited_keys(&connector, "outbox"));
+    let mut config = json!(crate::inherited_keys(&connector, "outbox"));
     config["table.expand.json.payload"] = "true".into();
     config.as_object_mut().unwrap().extend(own.as_object().unwrap().clone());
     let mut router = transform("EventRouter", &config)?;

@@ -1,10 +1,11 @@
 //! The headers of `ottla.exact.copy` never outlive their fields.
 
-use super::*;
-use crate::api::{
+use ottla_connect_api::{
     Field, LossyModes,
     headers::{exact_value, with_exact_value},
 };
+
+use super::*;
 
 const UNWRAP: (&str, &str) = ("ExtractNewRecordState", "{}");
 
@@ -33,7 +34,7 @@ fn remaining(record: Record, steps: &[(&str, &str)]) -> String {
         let modes = LossyModes::new(&[(LossyModes::KEY.into(), modes.into())].into());
         steps.iter().try_fold(record.clone(), |record, (class, config)| {
             let mut step = transform(class, &serde_json::from_str(config).unwrap()).unwrap();
-            crate::transform::exact::apply(&mut *step, record, modes).map(Option::unwrap)
+            crate::exact::apply(&mut *step, record, modes).map(Option::unwrap)
         })
     };
     let record = run("drop_fields").unwrap();

@@ -1,7 +1,8 @@
 //! A transform loses only what its own keys or the connector's lossy modes name.
 
+use ottla_connect_api::{Error, logical};
+
 use super::*;
-use crate::api::{Error, logical};
 
 /// The result as JSON, or the cause of the bad record.
 fn result(class: &str, config: &Json, value: Data) -> Result<Json, String> {

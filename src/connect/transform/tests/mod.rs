@@ -10,15 +10,15 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::FutureExt as _;
 use ottla_client::Partition;
+use ottla_connect_api::java_regex::JavaRegex;
+use ottla_connect_api::{
+    Catalog, Converter, Data, Environment, Header, Origin, Part, Plugin, Record, Result, Schema,
+    Transform, Type, Value,
+};
 use ottla_core::base::TokioClock;
 use serde_json::{Value as Json, json};
 
 use super::date_format::DateFormat;
-use crate::api::java_regex::JavaRegex;
-use crate::api::{
-    Catalog, Converter, Data, Environment, Header, Origin, Part, Plugin, Record, Result, Schema,
-    Transform, Type, Value,
-};
 
 const NOW_MS: i64 = 1_700_000_000_123;
 const FIXTURE: &str = include_str!("kafka.txt");
@@ -26,7 +26,7 @@ const FIXTURE: &str = include_str!("kafka.txt");
 fn catalog() -> Catalog {
     let mut catalog = Catalog::default();
     super::register(&mut catalog);
-    crate::converter::register(&mut catalog);
+    catalog.converters.extend(ottla_data::converter::plugins());
     catalog
 }
 

@@ -1,10 +1,11 @@
 //! The header of an unchanged TOAST value follows its field.
 
-use super::*;
-use crate::api::{
+use ottla_connect_api::{
     Field, LossyModes,
     headers::{unavailable_field, unchanged},
 };
+
+use super::*;
 
 const UNWRAP: (&str, &str) = ("ExtractNewRecordState", "{}");
 
@@ -36,8 +37,7 @@ async fn a_header_marks_its_field_wherever_that_goes() {
     ] {
         let result = steps.iter().try_fold(event(), |record, (class, config)| {
             let mut step = transform(class, &serde_json::from_str(config).unwrap()).unwrap();
-            crate::transform::unchanged::apply(&mut *step, record, LossyModes::default())
-                .map(Option::unwrap)
+            crate::unchanged::apply(&mut *step, record, LossyModes::default()).map(Option::unwrap)
         });
         let names = result.map(|record| {
             let own = record.headers.iter().filter(|header| unavailable_field(header).is_some());

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, fmt, ops::Range, str::FromStr};
 
+use ottla_connect_api::Error;
 use uuid::Uuid;
 
 use super::cursor::{Cursor, name};
-use crate::api::Error;
 
 const MAX_TAG_BYTES: usize = 32;
 

@@ -21,11 +21,10 @@ pub(super) use compression::inflate;
 use cursor::name;
 pub(super) use cursor::{Cursor, big_endian, little_endian};
 pub(crate) use gtid::{Gtid, GtidSet};
+use ottla_connect_api::{Error, Result};
 pub(crate) use rows::{Rows, RowsKind};
 pub(crate) use table_map::{MapColumn, Storage, TableMap, decimal_bytes};
 pub(crate) use transaction::{GtidEvent, Query, Xid};
-
-use crate::api::{Error, Result};
 
 const HEADER_BYTES: usize = 19;
 const CHECKSUM_BYTES: usize = 4;

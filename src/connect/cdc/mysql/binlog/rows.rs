@@ -1,13 +1,13 @@
 //! The events with row images, and how they split into cells.
 
 use bytes::Bytes;
+use ottla_connect_api::{Error, Result};
 
 use super::{
     compression::inflate,
     cursor::Cursor,
     table_map::{TableMap, Width},
 };
-use crate::api::{Error, Result};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RowsKind {

@@ -1,7 +1,8 @@
 //! The event that describes a table for the rows events after it.
 
+use ottla_connect_api::{Error, Result};
+
 use super::cursor::{Cursor, name};
-use crate::api::{Error, Result};
 
 /// Above the limit of both servers, which is 4,096.
 const MAX_COLUMNS: usize = 8192;

@@ -9,7 +9,7 @@ use super::{
     cursor::{Cursor, name},
     gtid::{Gtid, read_tag},
 };
-use crate::cdc::values::to_hex;
+use crate::values::to_hex;
 
 /// The start of a transaction or of a statement that commits on its own.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Cascading foreign keys of tables that the capture cannot repair.
 
 use super::*;
-use crate::cdc::testing::{assert_fatal, markers};
+use crate::testing::{assert_fatal, markers};
 
 const PARENT: &str = "CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p VALUES (1), (2)";
 const CHILD: &str =

@@ -7,15 +7,13 @@ mod values;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ottla_connect_api::*;
+use ottla_connect_database::mysql::{self, Client, testing};
 use ottla_core::base::SystemClock;
 use serde_json::{Value as Json, json};
 
 use super::{MySqlConnector, position::Position, server::Facts};
-use crate::{
-    api::*,
-    cdc::testing::{MAX_POLLS, Reports, Task, payload, since_repair, tolerate},
-    mysql::{self, Client, testing},
-};
+use crate::testing::{MAX_POLLS, Reports, Task, payload, since_repair, tolerate};
 
 /// A database with a unique name, and the committed offset of its connector.
 struct Fixture {
@@ -149,11 +147,11 @@ impl Fixture {
             let signals = offset.get("ottla_signals").and_then(Json::as_str).unwrap_or_default();
             let is_busy =
                 [r#""incremental":[{"#, r#""blocking":[["#].iter().any(|it| signals.contains(it))
-                    || crate::cdc::repair::is_behind(&settings, offset)?;
+                    || crate::repair::is_behind(&settings, offset)?;
             if point.server == end.server && point.at >= end.at && !is_snapshot_pending && !is_busy
             {
                 let prefix = format!("p.{}.", self.name);
-                return Ok(crate::cdc::testing::summary(&self.records[start..], &prefix));
+                return Ok(crate::testing::summary(&self.records[start..], &prefix));
             }
         }
         panic!("the offset never reached {}: {:?}", end.at, self.offsets);

@@ -1,7 +1,7 @@
 //! The repairs and the held tables of an exact copy.
 
 use super::*;
-use crate::cdc::testing::markers;
+use crate::testing::markers;
 
 const EXACT: &str = "ottla.exact.copy=true";
 const TABLES: &str = "CREATE TABLE a (id int PRIMARY KEY, n int NOT NULL) PARTITION BY RANGE (id) \

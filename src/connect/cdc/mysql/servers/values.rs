@@ -4,7 +4,7 @@ use bigdecimal::{BigDecimal, num_bigint::BigInt};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::*;
-use crate::cdc::{
+use crate::{
     converted::rejected_columns,
     testing::{after, rows_by_id},
     values::to_hex,

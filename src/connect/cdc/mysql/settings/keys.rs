@@ -1,19 +1,18 @@
 //! The connector's config keys, which are Debezium's, and those that it ignores or rejects.
 
+use ottla_connect_api::{ConfigDef, Importance, Key, KeyType};
+use ottla_connect_database::mysql::SSL_MODES;
+
 use super::OVERRIDES;
 use crate::{
-    api::{ConfigDef, Importance, Key, KeyType},
-    cdc::{
-        mysql::types,
-        settings::{
-            MAX_INTERVAL_MS,
-            keys::{self, REMOVE, Unsupported, choice, flag, millis, patterns, string},
-        },
+    mysql::types,
+    settings::{
+        MAX_INTERVAL_MS,
+        keys::{self, REMOVE, Unsupported, choice, flag, millis, patterns, string},
     },
-    mysql::SSL_MODES,
 };
 
-pub(in crate::cdc::mysql) fn definition(is_mariadb: bool) -> ConfigDef {
+pub(in crate::mysql) fn definition(is_mariadb: bool) -> ConfigDef {
     let definition = ConfigDef::default()
         .group("Connection", connection_keys(is_mariadb))
         .group("Binlog", binlog_keys())

@@ -2,17 +2,15 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Config, Problem, Schema, Type, Value};
 use ring::digest::{self, Algorithm};
 
-use crate::{
-    api::{Config, Problem, Schema, Type, Value},
-    cdc::{names::Patterns, values::to_hex},
-};
+use crate::{names::Patterns, values::to_hex};
 
 const MAX_MASK_CHARS: usize = 65_535;
 
 #[derive(Clone)]
-pub(in crate::cdc::mysql) enum Mask {
+pub(in crate::mysql) enum Mask {
     Truncate(usize),
     Replace(Arc<str>),
     /// Version 1 hashes Java's serialized form. The hash is cut to the column's `length`.
@@ -45,7 +43,7 @@ impl Mask {
         Some(Self::Hash { algorithm, salt: salt.into(), is_serialized, length: usize::MAX })
     }
 
-    pub(in crate::cdc::mysql) fn apply(&self, value: Value) -> Value {
+    pub(in crate::mysql) fn apply(&self, value: Value) -> Value {
         match (self, value) {
             (Self::Replace(mask), _) => Value::String(mask.clone()),
             (Self::Truncate(count), Value::Bytes(bytes)) => {
@@ -88,7 +86,7 @@ fn serialized(text: &str) -> Vec<u8> {
 }
 
 /// The rules, of which the first that matches a column applies.
-pub(in crate::cdc::mysql) struct Masks(pub Vec<(Patterns, Mask)>);
+pub(in crate::mysql) struct Masks(pub Vec<(Patterns, Mask)>);
 
 impl Masks {
     pub(super) fn new(config: &Config) -> Result<Self, Problem> {
@@ -116,7 +114,7 @@ impl Masks {
 
     /// Finds the mask of `database.table.column`, and notes it in the column's schema. Fails if the
     /// mask cannot change the column's values.
-    pub(in crate::cdc::mysql) fn resolve(
+    pub(in crate::mysql) fn resolve(
         &self,
         column: &str,
         length: Option<usize>,

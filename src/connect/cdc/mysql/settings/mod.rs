@@ -7,18 +7,16 @@ use std::{collections::BTreeMap, ops::Deref, time::Duration};
 
 pub(super) use keys::definition;
 pub(super) use mask::{Mask, Masks};
+use ottla_connect_api::{Config, Error, Problem, Result};
+use ottla_connect_database::mysql;
 use ottla_core::security::random_bytes;
 
 use super::{types::Modes, unrepaired::OnCascade};
-pub(super) use crate::cdc::settings::SnapshotMode;
+pub(super) use crate::settings::SnapshotMode;
 use crate::{
-    api::{Config, Error, Problem, Result},
-    cdc::{
-        names::{Filter, Patterns},
-        pins::WHOLE,
-        settings::{self, Common, patterns, query_timeout},
-    },
-    mysql,
+    names::{Filter, Patterns},
+    pins::WHOLE,
+    settings::{self, Common, patterns, query_timeout},
 };
 
 const OVERRIDES: &str = "snapshot.select.statement.overrides";

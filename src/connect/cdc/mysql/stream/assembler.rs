@@ -10,17 +10,16 @@ use std::{
     sync::Arc,
 };
 
+use ottla_connect_api::{Error, Result, Value};
+
 use super::{
     cascades::Parents,
     statement::{self, Ddl, Name, Statement},
 };
-use crate::{
-    api::{Error, Result, Value},
-    cdc::mysql::{
-        binlog::{Body, Event, Gtid, Header, Query, Rows, TableMap},
-        position::Coordinates,
-        settings::Settings,
-    },
+use crate::mysql::{
+    binlog::{Body, Event, Gtid, Header, Query, Rows, TableMap},
+    position::Coordinates,
+    settings::Settings,
 };
 
 const MAX_CACHED_MAPS: usize = 10_000;

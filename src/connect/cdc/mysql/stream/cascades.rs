@@ -15,25 +15,23 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ottla_connect_api::{Result, SourceOffset};
+use ottla_connect_database::mysql::Client;
 
 use super::{
     statement::{Action, Name},
     tokens::{Token, Tokens},
 };
 use crate::{
-    api::{Result, SourceOffset},
-    cdc::{
-        mysql::{
-            binlog::{Rows, RowsKind, TableMap},
-            catalog::{Captured, Shown, cascading_keys, create_statement, show_create},
-            roster::hash,
-            settings::Settings,
-            task::State,
-            unrepaired::{self, OnCascade},
-        },
-        repair::Repairs,
+    mysql::{
+        binlog::{Rows, RowsKind, TableMap},
+        catalog::{Captured, Shown, cascading_keys, create_statement, show_create},
+        roster::hash,
+        settings::Settings,
+        task::State,
+        unrepaired::{self, OnCascade},
     },
-    mysql::Client,
+    repair::Repairs,
 };
 
 const FIELD: &str = "ottla_cascades";
@@ -196,7 +194,7 @@ fn keeps(map: &TableMap, rows: &Rows, column: &str) -> Option<bool> {
     Some(true)
 }
 
-pub(in crate::cdc::mysql) struct Cascades {
+pub(in crate::mysql) struct Cascades {
     pub(super) parents: Arc<Parents>,
     /// As they are stored. `None` before the first snapshot, which covers all earlier changes.
     digests: Option<BTreeMap<[u8; 6], [u8; 3]>>,
@@ -204,7 +202,7 @@ pub(in crate::cdc::mysql) struct Cascades {
 
 impl Cascades {
     /// An offset without the field has followed no cascade, so each table with causes is repaired.
-    pub(in crate::cdc::mysql) fn new(offset: Option<&SourceOffset>) -> Self {
+    pub(in crate::mysql) fn new(offset: Option<&SourceOffset>) -> Self {
         let entry = |bytes: &[u8]| {
             let (name, causes) = bytes.split_first_chunk()?;
             Some((*name, causes.try_into().ok()?))
@@ -216,7 +214,7 @@ impl Cascades {
         Self { parents: Arc::default(), digests }
     }
 
-    pub(in crate::cdc::mysql) fn add_to_offset(&self, offset: &mut SourceOffset) {
+    pub(in crate::mysql) fn add_to_offset(&self, offset: &mut SourceOffset) {
         let entries = self.digests.iter().flatten();
         let bytes =
             Vec::from_iter(entries.flat_map(|(name, causes)| name.iter().chain(causes)).copied());
@@ -227,7 +225,7 @@ impl Cascades {
 
     /// Reads the causes of the captured `tables` that have a key with an action. Describes, by table,
     /// the cascades that lead to no repair, unless the config accepts their loss.
-    pub(in crate::cdc::mysql) async fn refresh(
+    pub(in crate::mysql) async fn refresh(
         &mut self,
         client: &mut Client,
         settings: &Settings,

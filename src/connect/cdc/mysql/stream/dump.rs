@@ -1,16 +1,14 @@
 //! Requests the binlog as a replica does, and reads its events.
 
+use ottla_connect_api::{Error, Result, Sandbox};
+use ottla_connect_database::mysql::{Client, Failure, quote_literal};
 use ottla_core::security::random_bytes;
 
-use crate::{
-    api::{Error, Result, Sandbox},
-    cdc::mysql::{
-        binlog::{Decoder, Event, GtidSet},
-        position::Coordinates,
-        server::{self, Facts},
-        settings::Settings,
-    },
-    mysql::{Client, Failure, quote_literal},
+use crate::mysql::{
+    binlog::{Decoder, Event, GtidSet},
+    position::Coordinates,
+    server::{self, Facts},
+    settings::Settings,
 };
 
 const COM_BINLOG_DUMP: u8 = 0x12;
@@ -22,7 +20,7 @@ const THROUGH_GTID: u16 = 4;
 const HEARTBEAT_NS: u64 = 250_000_000;
 const SILENCE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(90);
 
-pub(in crate::cdc::mysql) enum Start<'a> {
+pub(in crate::mysql) enum Start<'a> {
     /// Follows the binlog from a place in a file.
     At(&'a Coordinates),
     /// Follows it with all transactions but these.
@@ -31,14 +29,14 @@ pub(in crate::cdc::mysql) enum Start<'a> {
     Once(&'a Coordinates),
 }
 
-pub(in crate::cdc::mysql) struct Dump {
+pub(in crate::mysql) struct Dump {
     client: Client,
     decoder: Decoder,
 }
 
 impl Dump {
     /// Fails unless it connects to the server of `facts`.
-    pub(in crate::cdc::mysql) async fn open(
+    pub(in crate::mysql) async fn open(
         settings: &Settings,
         sandbox: &Sandbox,
         facts: &Facts,
@@ -103,7 +101,7 @@ impl Dump {
     }
 
     /// Cancel-safe. The end of the dump is an error.
-    pub(in crate::cdc::mysql) async fn next(&mut self) -> Result<Event> {
+    pub(in crate::mysql) async fn next(&mut self) -> Result<Event> {
         loop {
             if let Some(event) = self.buffered()? {
                 return Ok(event);

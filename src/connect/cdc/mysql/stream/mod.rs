@@ -11,6 +11,7 @@ mod tokens;
 use std::collections::BTreeMap;
 
 use futures::FutureExt;
+use ottla_connect_api::{Error, Result};
 use tokio::time::{Instant, timeout_at};
 
 use self::{
@@ -28,10 +29,7 @@ use super::{
     server::{self, Facts},
     task::State,
 };
-use crate::{
-    api::{Error, Result},
-    cdc::MAX_BATCH_BYTES,
-};
+use crate::MAX_BATCH_BYTES;
 
 /// The most bytes of one transaction in memory, and of all prepared XA transactions.
 const BUFFER_BYTES: usize = 16 << 20;

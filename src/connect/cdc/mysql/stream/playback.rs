@@ -2,6 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ottla_connect_api::{Error, Result, Value};
+use ottla_connect_database::mysql::quote_table;
+
 use super::{
     assembler::{Assembler, Change, Item, Transaction},
     cascades,
@@ -9,26 +12,22 @@ use super::{
     statement::{Action, Ddl, Effect, Name},
 };
 use crate::{
-    api::{Error, Result, Value},
-    cdc::{
-        envelope::{Counts, Op},
-        mysql::{
-            binlog::{Gtid, GtidSet, Header, RowsKind, TableMap},
-            catalog::{is_sequence, is_view_or_has_trigger, missing_grant},
-            envelope::Place,
-            gaps::is_online_copy,
-            pins,
-            position::Coordinates,
-            repairs,
-            schema_changes::SchemaChange,
-            server::Facts,
-            table::{Format, Table},
-            task::{Obstacle, State},
-        },
-        repair::NO_KEY,
-        signal::Received,
+    envelope::{Counts, Op},
+    mysql::{
+        binlog::{Gtid, GtidSet, Header, RowsKind, TableMap},
+        catalog::{is_sequence, is_view_or_has_trigger, missing_grant},
+        envelope::Place,
+        gaps::is_online_copy,
+        pins,
+        position::Coordinates,
+        repairs,
+        schema_changes::SchemaChange,
+        server::Facts,
+        table::{Format, Table},
+        task::{Obstacle, State},
     },
-    mysql::quote_table,
+    repair::NO_KEY,
+    signal::Received,
 };
 
 /// The captured tables as their last rows described them.

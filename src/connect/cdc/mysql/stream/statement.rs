@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use super::tokens::{Token, Tokens};
-use crate::cdc::mysql::binlog::Query;
+use crate::mysql::binlog::Query;
 
 const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
 /// A statement in statement format can be as long as a packet.
@@ -26,20 +26,20 @@ const OTHER_MEMBERS: &[&str] = &[
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::cdc::mysql) struct Name {
+pub(in crate::mysql) struct Name {
     pub database: String,
     pub table: String,
 }
 
 impl Name {
-    pub(in crate::cdc::mysql) fn id(&self) -> String {
+    pub(in crate::mysql) fn id(&self) -> String {
         format!("{}.{}", self.database, self.table)
     }
 }
 
 /// What an `ALTER TABLE` does to existing rows, in ascending order of harm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::cdc::mysql) enum Effect {
+pub(in crate::mysql) enum Effect {
     None,
     Values,
     /// It adds or removes rows, or changes their keys.
@@ -49,7 +49,7 @@ pub(in crate::cdc::mysql) enum Effect {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cdc::mysql) enum Action {
+pub(in crate::mysql) enum Action {
     Create,
     Alter(Effect),
     /// Follows its table's `Alter`. An added column has no `old` name, and a dropped one no `new`.
@@ -63,7 +63,7 @@ pub(in crate::cdc::mysql) enum Action {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cdc::mysql) enum Ddl {
+pub(in crate::mysql) enum Ddl {
     Tables(Vec<(Name, Action)>),
     Database { name: String, is_drop: bool },
 }
@@ -88,7 +88,7 @@ pub(super) enum Statement {
 }
 
 /// Reads SQL that is not UTF-8 as Latin-1. The text that precedes rows names no character set.
-pub(in crate::cdc::mysql) fn text(sql: &[u8]) -> Cow<'_, str> {
+pub(in crate::mysql) fn text(sql: &[u8]) -> Cow<'_, str> {
     str::from_utf8(sql).map_or_else(|_| sql.iter().copied().map(char::from).collect(), Cow::from)
 }
 

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::mysql::{Client, Row, quote_literal, quote_table};
+
 use super::{
     charset::Charset,
     column::{CatalogRow, Column},
 };
-use crate::{
-    api::{Error, Result},
-    cdc::mysql::binlog::{Storage, TableMap},
-    mysql::{Client, Row, quote_literal, quote_table},
-};
+use crate::mysql::binlog::{Storage, TableMap};
 
 /// The errors for an unknown database, a table without a privilege, and an unknown table.
 const NO_TABLE: [u16; 3] = [1049, 1142, 1146];

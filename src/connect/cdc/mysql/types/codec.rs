@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ottla_connect_api::Value;
 
 use super::{
     charset::Charset,
@@ -14,11 +15,8 @@ use super::{
     temporal::{self, Civil, Moment},
 };
 use crate::{
-    api::Value,
-    cdc::{
-        mysql::binlog::{Cursor, Storage, big_endian, inflate, little_endian},
-        values::{self, BinaryMode, DecimalMode, Unit},
-    },
+    mysql::binlog::{Cursor, Storage, big_endian, inflate, little_endian},
+    values::{self, BinaryMode, DecimalMode, Unit},
 };
 
 /// A cell whose field cannot have its exact value.

@@ -1,12 +1,11 @@
 //! A column, as the catalog or a table map describes it.
 
+use ottla_connect_database::mysql::{quote_bytes, quote_literal};
+
 use super::charset::Charset;
 use crate::{
-    cdc::{
-        mysql::binlog::{MapColumn, Storage, big_endian},
-        values::from_hex,
-    },
-    mysql::{quote_bytes, quote_literal},
+    mysql::binlog::{MapColumn, Storage, big_endian},
+    values::from_hex,
 };
 
 /// By their number in WKB.

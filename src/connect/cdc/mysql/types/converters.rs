@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::{Config, Error, Problem, Result, Schema, Type, Value, with_prefix};
+
 use super::{
     codec::{Form, Integer},
     column::Column,
     temporal::{Civil, Moment},
 };
 use crate::{
-    api::{Config, Error, Problem, Result, Schema, Type, Value, with_prefix},
-    cdc::{
-        mysql::binlog::Storage,
-        names::Patterns,
-        values::{self, TimeMode, Unit, named},
-    },
+    mysql::binlog::Storage,
+    names::Patterns,
+    values::{self, TimeMode, Unit, named},
 };
 
 /// The converters' keys. Each starts with a name from `converters`.

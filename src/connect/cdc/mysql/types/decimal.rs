@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use crate::cdc::mysql::binlog::{Cursor, big_endian, decimal_bytes};
+use crate::mysql::binlog::{Cursor, big_endian, decimal_bytes};
 
 /// Calls `visit` with each group and its number of digits. Returns whether the number is negative.
 fn visit_groups(

@@ -10,7 +10,7 @@ use super::{
     decimal,
     temporal::{Civil, packed_clock_us},
 };
-use crate::cdc::mysql::binlog::{Cursor, little_endian};
+use crate::mysql::binlog::{Cursor, little_endian};
 
 /// Above the server's limit of 100.
 const MAX_DEPTH: usize = 128;

@@ -1,16 +1,15 @@
 //! The config keys that choose a column's representation.
 
+use ottla_connect_api::{ChangedDefault, Config, ConfigDef, Error, Key, KeyType, Result};
+
 use super::{
     codec::Integer,
     converters::{self, Converter},
 };
 use crate::{
-    api::{ChangedDefault, Config, ConfigDef, Error, Key, KeyType, Result},
-    cdc::{
-        names::Patterns,
-        settings::{AllowedLosses, is_chosen},
-        values::{BinaryMode, DecimalMode, TimeMode},
-    },
+    names::Patterns,
+    settings::{AllowedLosses, is_chosen},
+    values::{BinaryMode, DecimalMode, TimeMode},
 };
 
 const COLUMNS: &str = "column.propagate.source.type";

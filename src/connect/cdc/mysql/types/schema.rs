@@ -1,5 +1,7 @@
 //! Chooses a column's schema, default and codec, as Debezium does.
 
+use ottla_connect_api::{Error, Result, Schema, Type, Value, logical};
+
 use super::{
     codec::{Codec, Form, Integer},
     column::{Column, Initial},
@@ -8,11 +10,8 @@ use super::{
     temporal::{Civil, Moment},
 };
 use crate::{
-    api::{Error, Result, Schema, Type, Value, logical},
-    cdc::{
-        mysql::binlog::Storage,
-        values::{self, DecimalMode, TimeMode, Unit, documented, iso, named, optional, required},
-    },
+    mysql::binlog::Storage,
+    values::{self, DecimalMode, TimeMode, Unit, documented, iso, named, optional, required},
 };
 
 impl Column {

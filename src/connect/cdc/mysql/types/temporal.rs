@@ -1,15 +1,14 @@
 //! Reads dates and times from text and from row images, and converts them.
 
+use ottla_connect_api::{
+    Value,
+    calendar::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil},
+};
+
 use super::codec::{Inexact, unconvertible};
 use crate::{
-    api::{
-        Value,
-        calendar::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil},
-    },
-    cdc::{
-        mysql::binlog::{Storage, big_endian, little_endian},
-        values::{Unit, iso},
-    },
+    mysql::binlog::{Storage, big_endian, little_endian},
+    values::{Unit, iso},
 };
 
 /// A date and a time as the server stores them. The month and the day may be zero.

@@ -4,7 +4,7 @@ use super::{
     hidden::{CARD, EXCLUDED, assert_stops},
     *,
 };
-use crate::cdc::{
+use crate::{
     pins::tests::{REVIEW, SECRET},
     postgres::{
         catalog,

@@ -77,7 +77,7 @@ async fn headers_have_the_values_that_fields_cannot_represent() {
     db.sql("UPDATE t SET a = '[0:0]={1}', d = 'NaN'").await;
     records.extend(db.settle(&mut task, &[]).await);
     let headers = records.iter().flat_map(|record| &record.headers);
-    let exact: Vec<_> = headers.filter_map(crate::api::headers::exact_value).collect();
+    let exact: Vec<_> = headers.filter_map(headers::exact_value).collect();
     assert_eq!(exact, [("a", "{{1},{2}}"), ("a", "[0:0]={1}"), ("d", "NaN")]);
     db.stop(task).await;
 }
@@ -173,7 +173,7 @@ async fn only_an_exact_copy_has_the_length_of_a_short_bit_string() {
     db.assert_bad_record("the length of a varbit").await;
     db.set(&[("ottla.exact.copy", "true")]);
     let records = db.run().await;
-    let mut exact = records[0].headers.iter().filter_map(crate::api::headers::exact_value);
+    let mut exact = records[0].headers.iter().filter_map(headers::exact_value);
     assert_eq!(exact.next(), Some(("short", "101")));
     db.finish().await;
 }

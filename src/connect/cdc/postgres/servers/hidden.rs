@@ -1,7 +1,7 @@
 //! Schema changes that move the values of an excluded column to another name.
 
 use super::*;
-use crate::cdc::{
+use crate::{
     pins::tests::{REVIEW, SCHEMA, SECRET, add_former_field},
     postgres::{
         catalog,
@@ -295,7 +295,7 @@ mod long {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::cdc::pins::tests::{Model, Step, review};
+    use crate::pins::tests::{Model, Step, review};
 
     #[tokio::test]
     #[ignore = "needs PostgreSQL"]

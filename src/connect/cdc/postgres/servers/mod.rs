@@ -18,16 +18,14 @@ mod version_18;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use ottla_connect_api::*;
+use ottla_connect_database::postgres::{self, Client, testing};
 use ottla_core::{base::SystemClock, security::random_bytes};
 use serde_json::{Value as Json, json};
 use tokio_postgres::SimpleQueryMessage;
 
 use super::PostgresConnector;
-use crate::{
-    api::*,
-    cdc::testing::{MAX_POLLS, Reports, Task, assert_fatal, payload, since_repair, tolerate},
-    postgres::{self, Client, testing},
-};
+use crate::testing::{MAX_POLLS, Reports, Task, assert_fatal, payload, since_repair, tolerate};
 
 /// A database with a unique name, and the committed offsets of its connector.
 struct Fixture {
@@ -240,7 +238,7 @@ impl Fixture {
         self.bad_records.extend(tolerate(&mut batch, &self.config)?);
         if self.config.contains_key("column.exclude.list") {
             // A later error would discard the batch before a test has seen it.
-            assert!(!format!("{:?}", batch.records).contains(crate::cdc::pins::tests::SECRET));
+            assert!(!format!("{:?}", batch.records).contains(crate::pins::tests::SECRET));
         }
         self.offsets.extend(batch.offsets.clone());
         task.committed(&batch.offsets).await?;
@@ -310,13 +308,12 @@ impl Fixture {
 }
 
 fn summary(records: &[Record]) -> Vec<String> {
-    crate::cdc::testing::summary(records, "p.public.")
+    crate::testing::summary(records, "p.public.")
 }
 
 /// The headers of unchanged values, each after the index of its record.
 fn unavailable_headers(records: &[Record]) -> Vec<String> {
     let headers = (0..).zip(records).flat_map(|(at, it)| it.headers.iter().map(move |it| (at, it)));
-    let own =
-        headers.filter(|(_, header)| crate::api::headers::unavailable_field(header).is_some());
+    let own = headers.filter(|(_, header)| headers::unavailable_field(header).is_some());
     own.map(|(at, header)| format!("{at} {}", header.name)).collect()
 }

@@ -1,7 +1,7 @@
 //! The repairs and the held tables of an exact copy.
 
 use super::*;
-use crate::cdc::{pins::tests::SECRET, testing::markers};
+use crate::{pins::tests::SECRET, testing::markers};
 
 const EXACT: [(&str, &str); 4] = [
     ("ottla.exact.copy", "true"),
@@ -425,7 +425,8 @@ async fn a_restore_that_drops_the_publication_holds_its_tables_and_repairs_the_o
 async fn a_partition_is_not_listed_even_before_its_root_is_published() {
     let mut db = Fixture::new(TABLES, &EXACT).await;
     let names = async |db: &Fixture| {
-        let tables = crate::cdc::postgres::reading::tables(&db.parsed(), &db.environment).await;
+        let tables =
+            PostgresConnector.capture().unwrap().tables(&db.parsed(), &db.environment).await;
         Vec::from_iter(tables.unwrap().into_iter().map(|table| table.name))
     };
     assert_eq!(names(&db).await, ["public.t", "public.u"]);

@@ -124,7 +124,7 @@ async fn a_config_for_decoderbufs_runs_with_pgoutput() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn a_connection_creates_a_slot_after_a_failed_attempt() {
-    use crate::cdc::postgres::{
+    use crate::postgres::{
         connection::{Connection, Mode},
         settings::Settings,
         setup::create_slot,

@@ -1,15 +1,13 @@
 //! Each value arrives exactly, or its row is a bad record.
 
 use bigdecimal::{BigDecimal, num_bigint::BigInt};
+use ottla_connect_api::calendar::{INFINITY, MICROS_PER_DAY, NEGATIVE_INFINITY};
 
 use super::*;
 use crate::{
-    api::calendar::{INFINITY, MICROS_PER_DAY, NEGATIVE_INFINITY},
-    cdc::{
-        converted::rejected_columns,
-        testing::{after, rows_by_id},
-        values::to_hex,
-    },
+    converted::rejected_columns,
+    testing::{after, rows_by_id},
+    values::to_hex,
 };
 
 const SEED: f64 = 0.127;

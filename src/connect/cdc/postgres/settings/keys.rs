@@ -1,16 +1,15 @@
 //! The connector's config keys, which are Debezium's, and those that it ignores or rejects.
 
+use ottla_connect_api::{ChangedDefault, ConfigDef, Importance, Key, KeyType};
+use ottla_connect_database::postgres::{self, SslMode};
+
 use super::placeholder;
-use crate::{
-    api::{ChangedDefault, ConfigDef, Importance, Key, KeyType},
-    cdc::settings::{
-        MAX_INTERVAL_MS,
-        keys::{self, REMOVE, Unsupported, choice, flag, millis, patterns, require, string},
-    },
-    postgres::{self, SslMode},
+use crate::settings::{
+    MAX_INTERVAL_MS,
+    keys::{self, REMOVE, Unsupported, choice, flag, millis, patterns, require, string},
 };
 
-pub(in crate::cdc) const CHANGED_DEFAULTS: &[ChangedDefault] = &[
+pub(crate) const CHANGED_DEFAULTS: &[ChangedDefault] = &[
     ChangedDefault {
         key: "interval.handling.mode",
         former: "numeric",
@@ -25,7 +24,7 @@ pub(in crate::cdc) const CHANGED_DEFAULTS: &[ChangedDefault] = &[
     },
 ];
 
-pub(in crate::cdc) fn definition() -> ConfigDef {
+pub(crate) fn definition() -> ConfigDef {
     let definition = ConfigDef::default()
         .group("Connection", connection_keys())
         .group("Replication", replication_keys())

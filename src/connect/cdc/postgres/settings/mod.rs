@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-pub(super) use crate::cdc::settings::SnapshotMode;
+use ottla_connect_api::{Config, Error, Lossy, LossyModes, Problem, Result};
+use ottla_connect_database::postgres;
+
+pub(super) use crate::settings::SnapshotMode;
 pub(super) use keys::{CHANGED_DEFAULTS, definition};
 
 use super::{
@@ -18,10 +21,8 @@ use super::{
     types::{Modes, from_hex},
 };
 use crate::{
-    api::{Config, Error, Lossy, LossyModes, Problem, Result},
-    cdc::settings::{self, Common, filter, is_chosen, is_set, query_timeout},
-    cdc::values::{BinaryMode, DecimalMode, TimeMode},
-    postgres,
+    settings::{self, Common, filter, is_chosen, is_set, query_timeout},
+    values::{BinaryMode, DecimalMode, TimeMode},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! Each key acts, is rejected, or produces a warning.
 
+use ottla_connect_api::RawConfig;
+
 use super::*;
-use crate::api::RawConfig;
 
 /// The required keys, and `key=value` pairs that are separated by spaces.
 pub(super) fn raw(pairs: &str) -> RawConfig {

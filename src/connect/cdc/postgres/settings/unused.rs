@@ -1,14 +1,15 @@
 //! Warns of keys that the rest of the config or the database leaves without effect.
 
+use ottla_connect_api::{Config, Problem, Result};
+use ottla_connect_database::postgres::{quote_literal, quote_table};
+
 use super::{Settings, is_set};
 use crate::{
-    api::{Config, Problem, Result},
-    cdc::postgres::{
+    postgres::{
         catalog::{Captured, parse},
         connection::Connection,
     },
-    cdc::settings::unused::{self, MAX_LISTED, NO_STREAM, Rule, warning},
-    postgres::{quote_literal, quote_table},
+    settings::unused::{self, MAX_LISTED, NO_STREAM, Rule, warning},
 };
 
 const MESSAGES_VERSION: u32 = 140_000;
@@ -25,7 +26,7 @@ const STREAMING: &[&str] = &[
 ];
 
 /// The keys that differ from their defaults in vain.
-pub(in crate::cdc) fn in_config(config: &Config) -> Vec<Problem> {
+pub(crate) fn in_config(config: &Config) -> Vec<Problem> {
     let is_set = |key| is_set(config, key);
     let (snapshot, ssl) = (config.choice("snapshot.mode"), config.choice("database.sslmode"));
     let has_certificate = is_set("database.sslcert") || is_set("database.sslkey");
@@ -51,7 +52,7 @@ pub(in crate::cdc) fn in_config(config: &Config) -> Vec<Problem> {
 }
 
 /// The keys that do not apply to the server, the publication or the captured tables.
-pub(in crate::cdc) async fn in_database(
+pub(crate) async fn in_database(
     connection: &mut Connection,
     config: &Config,
     settings: &Settings,

@@ -14,6 +14,8 @@ mod window;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{Error, Report, Result, Sandbox, SourceOffset};
+use ottla_connect_database::postgres::quote_table;
 use tokio::time::{Instant, timeout_at};
 
 use self::scan::{Outcome, Scan};
@@ -27,12 +29,8 @@ use super::{
     snapshot::Snapshot,
     table::Table,
 };
-pub(super) use crate::cdc::signal::Job;
-use crate::{
-    api::{Error, Report, Result, Sandbox, SourceOffset},
-    cdc::signal::{Execute, Queue, Received},
-    postgres::quote_table,
-};
+pub(super) use crate::signal::Job;
+use crate::signal::{Execute, Queue, Received};
 
 /// The stream gets at least this long between two attempts to read a chunk.
 const MIN_STREAM_TIME: Duration = Duration::from_millis(10);
@@ -47,7 +45,7 @@ pub(super) struct Place {
 
 /// Checks the part of an offset that describes requested snapshots.
 pub(super) fn check_offset(offset: &SourceOffset) -> Result<()> {
-    crate::cdc::signal::check_offset(offset, quote_table)
+    crate::signal::check_offset(offset, quote_table)
 }
 
 /// Whether to repeat a snapshot's query.

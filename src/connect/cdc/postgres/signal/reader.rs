@@ -5,11 +5,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ottla_connect_api::{Error, Result, Sandbox};
+use ottla_connect_database::postgres::{quote_identifier, quote_literal, quote_table};
+
 use super::window::{Cells, Chunk, Visibility};
 use crate::{
-    api::{Error, Result, Sandbox},
-    cdc::pins::hidden_order,
-    cdc::postgres::{
+    pins::hidden_order,
+    postgres::{
         MAX_BATCH_BYTES,
         catalog::{self, Captured, parse},
         connection::{Connection, Mode},
@@ -19,8 +21,7 @@ use crate::{
         snapshot,
         table::{Description, Table},
     },
-    cdc::signal::{Cursor, Job},
-    postgres::{quote_identifier, quote_literal, quote_table},
+    signal::{Cursor, Job},
 };
 
 /// Chunks start small, because the size of the rows is unknown.

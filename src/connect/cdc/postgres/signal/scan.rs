@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{Error, Result, Sandbox};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -10,18 +11,15 @@ use super::{
     window::{Cells, Effect, Window},
 };
 use crate::{
-    api::{Error, Result, Sandbox},
-    cdc::postgres::{
+    envelope::Mark,
+    postgres::{
         envelope::{Emitter, Transaction},
         pgoutput::{Cell, RowChange},
         position::Lsn,
         settings::Settings,
         table::{Column, Row, Table},
     },
-    cdc::{
-        envelope::Mark,
-        signal::{Cursor, Job},
-    },
+    signal::{Cursor, Job},
 };
 
 /// A commit that was streamed is usually visible a moment later.

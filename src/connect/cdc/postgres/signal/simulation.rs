@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::window::{Cells, Chunk, Effect, Visibility, Window};
-use crate::cdc::postgres::position::Lsn;
+use crate::postgres::position::Lsn;
 
 const KEYS: u64 = 12;
 const BUSY_STEPS: usize = 300;

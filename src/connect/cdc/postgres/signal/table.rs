@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Error, Result};
+
 use crate::{
-    api::{Error, Result},
-    cdc::postgres::{
+    envelope::Op,
+    postgres::{
         catalog::{self, Captured},
         connection::Connection,
         pgoutput::{Cell, RowChange},
@@ -12,10 +14,7 @@ use crate::{
         snapshot::{Selection, Snapshot},
         table::Table,
     },
-    cdc::{
-        envelope::Op,
-        signal::{COLUMNS, Execute, Job, Received, TablePattern},
-    },
+    signal::{COLUMNS, Execute, Job, Received, TablePattern},
 };
 
 /// `change` is `None` for a `TRUNCATE`.
@@ -39,7 +38,7 @@ pub(super) fn received(table: &Table, change: Option<&RowChange<'_>>) -> Receive
 }
 
 /// Fails if the config names a signal table that cannot deliver signals.
-pub(in crate::cdc) async fn check(connection: &mut Connection, settings: &Settings) -> Result<()> {
+pub(crate) async fn check(connection: &mut Connection, settings: &Settings) -> Result<()> {
     let Some(name) = &settings.signal_table else { return Ok(()) };
     if !settings.streams() {
         return Err(Error::fatal("snapshot.mode=initial_only reads no signals; remove one key"));

@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cdc::postgres::position::Lsn;
+use crate::postgres::position::Lsn;
 
 /// The most transactions to remember between two chunks.
 const MAX_STREAMED: usize = 100_000;
@@ -27,7 +27,7 @@ pub(super) type Cells = Vec<Option<String>>;
 
 /// The transactions that a query saw, by the low 32 bits of their IDs, as the stream has them.
 #[derive(Debug)]
-pub(in crate::cdc::postgres) struct Visibility {
+pub(in crate::postgres) struct Visibility {
     /// Every earlier transaction had ended.
     pub xmin: u32,
     /// Neither this one nor a later one had.
@@ -38,7 +38,7 @@ pub(in crate::cdc::postgres) struct Visibility {
 
 impl Visibility {
     /// Parses the result of `txid_current_snapshot`.
-    pub(in crate::cdc::postgres) fn parse(snapshot: &str, is_standby: bool) -> Option<Self> {
+    pub(in crate::postgres) fn parse(snapshot: &str, is_standby: bool) -> Option<Self> {
         let xid = |text: &str| text.parse::<u64>().ok().map(|wide| wide as u32);
         let [xmin, xmax, running] = snapshot.split(':').collect::<Vec<_>>()[..] else {
             return None;
@@ -48,7 +48,7 @@ impl Visibility {
     }
 
     /// `None` if it is unknown.
-    pub(in crate::cdc::postgres) fn sees(&self, xid: u32) -> Option<bool> {
+    pub(in crate::postgres) fn sees(&self, xid: u32) -> Option<bool> {
         let precedes = |other: u32| xid.wrapping_sub(other).cast_signed() < 0;
         if precedes(self.xmin) || !precedes(self.xmax) {
             return Some(precedes(self.xmin));

@@ -1,18 +1,17 @@
 //! Emits the changes whose plain records would leave a copy wrong: those under a deferrable key
 //! that another row has too, and updates whose unchanged TOAST values no placeholder can stand for.
 
+use ottla_connect_api::{Error, Result};
+
 use super::Stream;
-use crate::{
-    api::{Error, Result},
-    cdc::postgres::{
-        catalog,
-        deferred::Remains,
-        envelope::Emitter,
-        lookup::{self, Found},
-        pgoutput::{Cell, OldRow, RowChange, malformed},
-        position::Lsn,
-        table::{Row, Table},
-    },
+use crate::postgres::{
+    catalog,
+    deferred::Remains,
+    envelope::Emitter,
+    lookup::{self, Found},
+    pgoutput::{Cell, OldRow, RowChange, malformed},
+    position::Lsn,
+    table::{Row, Table},
 };
 
 /// An update's old row, if the WAL has it, and its new row.

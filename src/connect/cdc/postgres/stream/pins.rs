@@ -1,10 +1,9 @@
 //! Checks the table of each streamed row against its pinned columns.
 
+use ottla_connect_api::{PinnedPartition, Result};
+
 use super::Stream;
-use crate::{
-    api::{PinnedPartition, Result},
-    cdc::postgres::{envelope::Emitter, pins},
-};
+use crate::postgres::{envelope::Emitter, pins};
 
 impl Stream {
     /// Precedes each row. Withholds the table, or else fails, if its rows could reveal a hidden column.

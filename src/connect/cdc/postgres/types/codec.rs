@@ -1,16 +1,14 @@
 //! Converts the text output of one column's type to values, and describes what they lose. No I/O.
 
+use ottla_connect_api::{Lossy, Value, calendar::MICROS_PER_DAY};
 use serde_json::Value as Json;
 
 use super::{temporal, text};
-use crate::{
-    api::{Lossy, Value, calendar::MICROS_PER_DAY},
-    cdc::values::{BinaryMode, Unit, binary, from_hex, iso, unscaled},
-};
+use crate::values::{BinaryMode, Unit, binary, from_hex, iso, unscaled};
 
 /// The conversion of one column.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cdc) enum Codec {
+pub(crate) enum Codec {
     Boolean,
     Int16,
     Int32,
@@ -53,7 +51,7 @@ pub(in crate::cdc) enum Codec {
 
 impl Codec {
     /// Returns `None` if the schema cannot represent the value.
-    pub(in crate::cdc) fn decode(&self, text: &str) -> Option<Value> {
+    pub(crate) fn decode(&self, text: &str) -> Option<Value> {
         let string = |text: String| Value::String(text.into());
         Some(match self {
             Self::Boolean | Self::VaryingBits(Some(1)) => {
@@ -150,7 +148,7 @@ impl Codec {
     }
 
     /// Whether a copy needs the text of a value that converts.
-    pub(in crate::cdc) fn needs_text(&self, text: &str) -> bool {
+    pub(crate) fn needs_text(&self, text: &str) -> bool {
         match self {
             // The field has neither the value's length nor whether it varies.
             Self::VaryingBits(limit) if *limit != Some(1) => true,
@@ -178,7 +176,7 @@ impl Codec {
     }
 
     /// What the field loses of a value that converts, unless the config has chosen that with a key.
-    pub(in crate::cdc) fn loss(&self, text: &str) -> Option<(Lossy, &'static str)> {
+    pub(crate) fn loss(&self, text: &str) -> Option<(Lossy, &'static str)> {
         match self {
             Self::Array(_) if text.starts_with('[') => {
                 Some((Lossy::DropFields, "the bounds of an array; start it at 1"))
@@ -204,7 +202,7 @@ impl Codec {
     }
 
     /// The next step if [`Self::decode`] fails.
-    pub(in crate::cdc) fn advice(&self) -> &'static str {
+    pub(crate) fn advice(&self) -> &'static str {
         match self {
             Self::Decimal(_) | Self::VariableDecimal => {
                 "for NaN and infinity, set decimal.handling.mode to string or double"
@@ -219,7 +217,7 @@ impl Codec {
     }
 
     /// The type's zero, which stands for a column that a key-only row does not contain.
-    pub(in crate::cdc) fn zero(&self) -> Value {
+    pub(crate) fn zero(&self) -> Value {
         let text = match self {
             Self::String | Self::Uuid | Self::Json | Self::Enum => "",
             Self::Unknown(_) | Self::HstoreJson | Self::HstoreMap => "",
@@ -236,7 +234,7 @@ impl Codec {
     }
 
     /// What stands for an unchanged TOAST value. Null if the type cannot hold the placeholder.
-    pub(in crate::cdc) fn unavailable(&self, placeholder: &[u8]) -> Value {
+    pub(crate) fn unavailable(&self, placeholder: &[u8]) -> Value {
         let text = String::from_utf8_lossy(placeholder);
         let numbers = |number: fn(i8) -> Value| {
             Value::Array(placeholder.iter().map(|byte| number(byte.cast_signed())).collect())
@@ -273,7 +271,7 @@ impl Codec {
     }
 
     /// The schema's default for a column's default expression. A function yields the type's zero.
-    pub(in crate::cdc) fn default_value(&self, expression: &str) -> Option<Value> {
+    pub(crate) fn default_value(&self, expression: &str) -> Option<Value> {
         let is_call =
             expression.trim_start_matches('(').split_once('(').is_some_and(|(name, _)| {
                 !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_.".contains(c))

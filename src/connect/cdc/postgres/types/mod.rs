@@ -9,15 +9,13 @@ mod text;
 use std::{collections::BTreeMap, slice};
 
 use indexmap::IndexSet;
+use ottla_connect_api::{Schema, Type, logical};
 
-pub(super) use crate::cdc::values::from_hex;
+pub(super) use crate::values::from_hex;
 pub(super) use codec::Codec;
 
-use crate::{
-    api::{Schema, Type, logical},
-    cdc::values::{
-        self, BinaryMode, DecimalMode, TimeMode, binary_schema, documented, named, required,
-    },
+use crate::values::{
+    self, BinaryMode, DecimalMode, TimeMode, binary_schema, documented, named, required,
 };
 
 /// The deepest nesting of types that is resolved.

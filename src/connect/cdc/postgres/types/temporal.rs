@@ -1,14 +1,13 @@
 //! Parses PostgreSQL's ISO output of dates and times.
 
-use crate::cdc::values::iso;
-pub(super) use crate::{
-    api::calendar::{INFINITY, NEGATIVE_INFINITY as MINUS_INFINITY},
-    postgres::calendar::parse_time as time,
+use ottla_connect_api::calendar::{
+    MICROS_PER_DAY as DAY_US, MICROS_PER_SECOND as SECOND_US, days_from_civil,
 };
-use crate::{
-    api::calendar::{MICROS_PER_DAY as DAY_US, MICROS_PER_SECOND as SECOND_US, days_from_civil},
-    postgres::calendar::{parse_date, parse_timestamp, parse_zoned_time},
-};
+use ottla_connect_database::postgres::calendar::{parse_date, parse_timestamp, parse_zoned_time};
+
+use crate::values::iso;
+pub(super) use ottla_connect_api::calendar::{INFINITY, NEGATIVE_INFINITY as MINUS_INFINITY};
+pub(super) use ottla_connect_database::postgres::calendar::parse_time as time;
 
 /// The markers that Debezium inherits from the JDBC driver.
 const INFINITY_DAYS: i64 = days_from_civil(-5_877_611, 6, 21);

@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 
 use indexmap::IndexSet;
+use ottla_connect_database::postgres::{quote_identifier, quote_literal};
 
 use super::{
     coverage::{self, Fault, Source},
     inventory::{GENERATED_COLUMNS_VERSION, Inventory, Relation},
 };
-use crate::{
-    cdc::postgres::{
-        settings::{PublicationMode, Settings, SnapshotMode},
-        table::{KEY_OUTSIDE_IDENTITY, key_outside_identity},
-    },
-    postgres::{quote_identifier, quote_literal},
+use crate::postgres::{
+    settings::{PublicationMode, Settings, SnapshotMode},
+    table::{KEY_OUTSIDE_IDENTITY, key_outside_identity},
 };
 
 const MAX_LISTED: usize = 10;

@@ -13,7 +13,7 @@ use super::{
     inventory::Relation,
     ledger::{Ledger, State},
 };
-use crate::cdc::postgres::{names, settings::Settings, types::ColumnType};
+use crate::postgres::{names, settings::Settings, types::ColumnType};
 
 /// As many as a table can have columns, including the dropped ones.
 const MAX_FORMER_NAMES: usize = 1600;

@@ -6,7 +6,7 @@
 use super::inventory::{
     Filled, GENERATED_COLUMNS_VERSION, Inventory, Member, Publication, Relation,
 };
-use crate::cdc::postgres::settings::{Settings, SnapshotMode};
+use crate::postgres::settings::{Settings, SnapshotMode};
 
 /// Why changes or values of a table do not arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,19 +4,17 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::Result;
+use ottla_connect_database::postgres::{quote_literal, quote_table};
 use serde::de::DeserializeOwned;
 
 use super::storage::{self, Storage};
-use crate::{
-    api::Result,
-    cdc::postgres::{
-        catalog::{json_list, key_query, parse, with_used_types},
-        connection::Connection,
-        pgoutput::malformed,
-        settings::Settings,
-        types::ColumnType,
-    },
-    postgres::{quote_literal, quote_table},
+use crate::postgres::{
+    catalog::{json_list, key_query, parse, with_used_types},
+    connection::Connection,
+    pgoutput::malformed,
+    settings::Settings,
+    types::ColumnType,
 };
 
 /// The first version that publishes generated columns, and rejects writes if it needs to and cannot.
@@ -127,7 +125,7 @@ pub(super) struct Publication {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(in crate::cdc) struct Inventory {
+pub(crate) struct Inventory {
     pub(super) version: u32,
     pub(super) relations: BTreeMap<u32, Relation>,
     /// The one that `publication.name` names.
@@ -138,10 +136,7 @@ pub(in crate::cdc) struct Inventory {
 
 impl Inventory {
     /// The result is consistent if the connection is in a repeatable-read transaction.
-    pub(in crate::cdc) async fn read(
-        connection: &mut Connection,
-        settings: &Settings,
-    ) -> Result<Self> {
+    pub(crate) async fn read(connection: &mut Connection, settings: &Settings) -> Result<Self> {
         let [version] =
             connection.query_one("SELECT current_setting('server_version_num')").await?;
         let version = parse(&version)?;

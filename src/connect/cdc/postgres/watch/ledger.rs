@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use ottla_connect_api::{Error, Report, Result, SourceOffset, SourceOffsets, SourcePartition};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
@@ -18,11 +19,8 @@ use super::{
     advice::Problems, columns::Columns, coverage::Source, inventory::Inventory, storage::Footprint,
 };
 use crate::{
-    api::{Error, Report, Result, SourceOffset, SourceOffsets, SourcePartition},
-    cdc::{
-        postgres::settings::Settings,
-        repair::{self, Repairs},
-    },
+    postgres::settings::Settings,
+    repair::{self, Repairs},
 };
 
 /// A longer ledger gets offsets of its own, which are written only when it changes.
@@ -543,7 +541,7 @@ fn gap_problem(table: &str, reason: &str) -> (String, String) {
 }
 
 /// Imports the gaps that release 0.5.0 kept in its offset. The next offset lacks them.
-pub(in crate::cdc) fn import_gaps(offset: &SourceOffset, report: &Report) {
+pub(crate) fn import_gaps(offset: &SourceOffset, report: &Report) {
     for (field, reason) in offset.iter().filter(|_| !repair::has_repairs(offset)) {
         if let Some((table, reason)) = field.strip_prefix(GAP_PREFIX).zip(reason.as_str()) {
             let (key, message) = gap_problem(table, reason);
@@ -557,14 +555,14 @@ fn part_partition(prefix: &str, index: u64) -> SourcePartition {
 }
 
 /// Whether a partition holds a part of a long ledger.
-pub(in crate::cdc) fn is_ledger_part(partition: &SourcePartition) -> bool {
+pub(crate) fn is_ledger_part(partition: &SourcePartition) -> bool {
     let fields = partition.to_json();
     let expected = fields["server"].as_str().zip(fields[FIELD].as_u64());
     expected.is_some_and(|(prefix, index)| *partition == part_partition(prefix, index))
 }
 
 /// Whether a stored ledger is of other tables than the config's, or has one that needs a snapshot.
-pub(in crate::cdc) fn is_behind(
+pub(crate) fn is_behind(
     settings: &Settings,
     offset: &SourceOffset,
     offsets: &SourceOffsets,
@@ -577,6 +575,6 @@ pub(in crate::cdc) fn is_behind(
 }
 
 /// Whether this connector has written the offset, rather than Debezium or a former release.
-pub(in crate::cdc) fn has_ledger(offset: &SourceOffset) -> bool {
+pub(crate) fn has_ledger(offset: &SourceOffset) -> bool {
     offset.contains_key(FIELD)
 }

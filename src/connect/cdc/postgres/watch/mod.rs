@@ -26,6 +26,7 @@ use std::{
 };
 
 pub(super) use ledger::{has_ledger, import_gaps, is_behind, is_ledger_part};
+use ottla_connect_api::{Environment, Error, Report, Result, SourceOffset, SourceOffsets};
 pub(super) use start::{Start, review};
 use tokio::time::{Instant, timeout};
 
@@ -50,10 +51,7 @@ use super::{
     setup, slot,
     snapshot::{Selection, Snapshot},
 };
-use crate::{
-    api::{Environment, Error, Report, Result, SourceOffset, SourceOffsets},
-    cdc::repair::Repairs,
-};
+use crate::repair::Repairs;
 
 const MAX_INTERVAL: Duration = Duration::from_secs(5);
 /// With many tables, the checks take at most this share of the time, until [`SLOWEST_INTERVAL`].

@@ -10,15 +10,14 @@
 
 use std::collections::BTreeSet;
 
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::postgres::quote_identifier;
+
 use super::{
     coverage,
     inventory::{GENERATED_COLUMNS_VERSION, Inventory, Publication, Relation},
 };
-use crate::{
-    api::{Error, Result},
-    cdc::postgres::settings::{PublicationMode, Settings},
-    postgres::quote_identifier,
-};
+use crate::postgres::settings::{PublicationMode, Settings};
 
 /// Each table takes a lock until its statement commits.
 const TABLES_PER_STATEMENT: usize = 100;

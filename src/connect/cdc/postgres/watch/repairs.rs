@@ -5,6 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use ottla_connect_api::{Environment, Error, Result};
+
 use super::{
     advice,
     coverage::Source,
@@ -13,11 +15,8 @@ use super::{
     open_for_snapshot,
 };
 use crate::{
-    api::{Environment, Error, Result},
-    cdc::{
-        postgres::{arrivals::Seen, names, position::Lsn, settings::Settings, snapshot::Snapshot},
-        repair::{NO_KEY, Repairs, SHARED_TOPIC},
-    },
+    postgres::{arrivals::Seen, names, position::Lsn, settings::Settings, snapshot::Snapshot},
+    repair::{NO_KEY, Repairs, SHARED_TOPIC},
 };
 
 /// A stored format, because it identifies the need of a new table.

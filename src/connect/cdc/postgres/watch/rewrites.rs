@@ -8,7 +8,7 @@ use super::{
     coverage::Source,
     ledger::{Ledger, State},
 };
-use crate::cdc::postgres::settings::Settings;
+use crate::postgres::settings::Settings;
 
 pub(super) fn compare(ledger: &mut Ledger, sources: &[Source<'_>], settings: &Settings) {
     for source @ Source { leaf, target, .. } in sources {

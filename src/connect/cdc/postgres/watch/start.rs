@@ -1,5 +1,8 @@
 //! Prepares the publications when a task starts, and tries the same for a validation.
 
+use ottla_connect_api::{Error, Problem, Result, Sandbox, SourceOffset, SourceOffsets, Validation};
+use ottla_connect_database::postgres::quote_literal;
+
 use super::{
     LIMIT_LOCK_WAITS, advice,
     coverage::{self, Fault},
@@ -7,16 +10,12 @@ use super::{
     ledger::{Ledger, Observation},
     publication,
 };
-use crate::{
-    api::{Error, Problem, Result, Sandbox, SourceOffset, SourceOffsets, Validation},
-    cdc::postgres::{
-        claim::Claim,
-        connection::Connection,
-        names,
-        settings::{PublicationMode, Settings},
-        slot,
-    },
-    postgres::quote_literal,
+use crate::postgres::{
+    claim::Claim,
+    connection::Connection,
+    names,
+    settings::{PublicationMode, Settings},
+    slot,
 };
 
 /// Another connector may create or alter the same publication concurrently.
@@ -25,7 +24,7 @@ const ATTEMPTS: usize = 3;
 pub(super) const START_LOCK: i64 = i64::from_be_bytes(*b"ottlacdc");
 
 /// What a task starts from.
-pub(in crate::cdc) struct Start<'a> {
+pub(crate) struct Start<'a> {
     /// The offset that the task resumes at, and all of the connector's offsets.
     pub offset: Option<&'a SourceOffset>,
     pub offsets: &'a SourceOffsets,
@@ -37,7 +36,7 @@ pub(in crate::cdc) struct Start<'a> {
 
 impl Start<'_> {
     /// The history of the server on which the offset was written, if that is known.
-    pub(in crate::cdc) fn history(&self, settings: &Settings) -> Result<Option<String>> {
+    pub(crate) fn history(&self, settings: &Settings) -> Result<Option<String>> {
         Ok(self.ledger(settings)?.and_then(|ledger| ledger.history))
     }
 
@@ -150,7 +149,7 @@ async fn apply(
 ///
 /// A table that would get no changes is an error for a connector without a slot. Everything else
 /// is a warning, so that the config of a running connector can always change.
-pub(in crate::cdc) async fn review(
+pub(crate) async fn review(
     connection: &mut Connection,
     settings: &Settings,
     has_slot: bool,

@@ -13,14 +13,12 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::Result;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    api::Result,
-    cdc::postgres::{
-        catalog::{json_list, parse},
-        connection::Connection,
-    },
+use crate::postgres::{
+    catalog::{json_list, parse},
+    connection::Connection,
 };
 
 /// What the ledger remembers of a table's storage.

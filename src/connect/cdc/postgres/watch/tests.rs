@@ -1,5 +1,6 @@
 //! The ledger in a seeded simulation of tables and a publication that change, and its stored form.
 
+use ottla_connect_api::SourcePartition;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::json;
 
@@ -7,7 +8,7 @@ use super::{
     inventory::{Member, Publication, Relation},
     *,
 };
-use crate::{api::SourcePartition, cdc::postgres::settings};
+use crate::postgres::settings;
 
 fn inventory() -> Inventory {
     let main = Publication { oid: 1, operations: "cudt".into(), ..Publication::default() };
@@ -172,7 +173,7 @@ fn reads_the_stored_form() {
 #[test]
 fn the_stored_columns_reveal_a_replaced_one() {
     let mut inventory = inventory();
-    let kind = |oid| crate::cdc::postgres::types::ColumnType::new(oid, -1);
+    let kind = |oid| crate::postgres::types::ColumnType::new(oid, -1);
     let attributes = vec![(1, "id".to_owned(), kind(23)), (3, "v".to_owned(), kind(25))];
     inventory.relations.insert(16400, Relation { columns: 3, attributes, ..table(16400, "a") });
     let settings = &settings::for_tests();

@@ -7,17 +7,15 @@ use std::{io::Write, sync::Arc};
 
 use flate2::{Compression, write::GzEncoder};
 use futures::future::BoxFuture;
+use ottla_connect_api::{Error, Result};
 use ottla_core::base::{Clock, SystemClock};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
 use super::{CONCURRENT, EXISTS, Glue, NOT_FOUND, Rejection, table_input::table_input};
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        catalog::{Outcome, Storage, TableCatalog, table::read_metadata},
-        spec::{Change, TableMetadata},
-    },
+    catalog::{Outcome, Storage, TableCatalog, table::read_metadata},
+    spec::{Change, TableMetadata},
 };
 
 pub(super) fn is_iceberg(table: &Json) -> bool {

@@ -7,6 +7,8 @@ mod tests;
 
 use std::sync::Arc;
 
+use ottla_connect_api::{Error, Problem, Result, Sandbox};
+use ottla_connect_s3::client::plain_url;
 use reqwest::Url;
 use serde_json::{Value as Json, json};
 
@@ -18,11 +20,7 @@ use super::{
     storage::{Access, LocalFiles, ObjectFiles, access_keys, region},
     too_many_tables,
 };
-use crate::{
-    api::{Error, Problem, Result, Sandbox},
-    iceberg::spec::TableMetadata,
-    s3::client::plain_url,
-};
+use crate::spec::TableMetadata;
 
 const NOT_FOUND: &str = "EntityNotFoundException";
 const EXISTS: &str = "AlreadyExistsException";

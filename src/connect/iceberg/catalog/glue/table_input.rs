@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value as Json, json};
 
-use crate::iceberg::spec::{Field, TableMetadata, Type};
+use crate::spec::{Field, TableMetadata, Type};
 
 const MAX_COMMENT_CHARS: usize = 255;
 const MAX_DESCRIPTION_CHARS: usize = 2048;

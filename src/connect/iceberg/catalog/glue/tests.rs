@@ -15,7 +15,7 @@ use ring::{digest, hmac};
 use tempfile::TempDir;
 
 use super::*;
-use crate::iceberg::{
+use crate::{
     catalog::{
         Catalog,
         tests::{check_commits, check_lost_responses, serve},
@@ -370,7 +370,7 @@ async fn wrong_keys_and_names_are_explained() {
 
 #[tokio::test]
 async fn a_new_table_can_have_format_version_3() {
-    use crate::iceberg::spec::{Field, Schema, Type};
+    use crate::spec::{Field, Schema, Type};
     let (mock, table) = (Mock::new().await, name("db.t"));
     let (catalog, keys) = (mock.catalog(&[]), properties(&[("format-version", "3")]));
     catalog.create_namespace(&table).await.unwrap();

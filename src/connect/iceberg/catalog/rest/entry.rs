@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use ottla_connect_api::{Error, Result};
 use ottla_core::base::{Clock, SystemClock};
 use parking_lot::Mutex;
 use reqwest::{StatusCode, Url, header::HeaderValue};
@@ -18,16 +19,13 @@ use tokio::time::Instant;
 
 use super::Rest;
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        catalog::{
-            Failure, Outcome, TableCatalog,
-            client::{Response, bearer},
-            properties::Properties,
-            storage::{Access, AccessSource},
-        },
-        spec::{Change, TableMetadata},
+    catalog::{
+        Failure, Outcome, TableCatalog,
+        client::{Response, bearer},
+        properties::Properties,
+        storage::{Access, AccessSource},
     },
+    spec::{Change, TableMetadata},
 };
 
 /// Credentials are renewed after half of their lifetime, and at the latest after this time, because

@@ -4,6 +4,8 @@ mod entry;
 
 use std::{fmt::Write, sync::Arc};
 
+use ottla_connect_api::{Error, Problem, Result, Sandbox};
+use ottla_connect_s3::client::plain_url;
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -17,11 +19,7 @@ use super::{
     storage::{LocalFiles, ObjectFiles},
     too_many_tables,
 };
-use crate::{
-    api::{Error, Problem, Result, Sandbox},
-    iceberg::spec::TableMetadata,
-    s3::client::plain_url,
-};
+use crate::spec::TableMetadata;
 
 const URI: &str = "iceberg.catalog.uri";
 

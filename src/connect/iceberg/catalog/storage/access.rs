@@ -4,11 +4,9 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use futures::future::BoxFuture;
 use object_store::{CredentialProvider, Error as StoreError};
+use ottla_connect_api::{Problem, Result, Sandbox};
 
-use crate::{
-    api::{Problem, Result, Sandbox},
-    iceberg::catalog::properties::Properties,
-};
+use crate::catalog::properties::Properties;
 
 /// The properties for a table's files, by the prefix of their locations. One prefix is empty.
 pub(crate) struct Access(pub(crate) BTreeMap<String, Properties>);

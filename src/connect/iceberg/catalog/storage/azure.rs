@@ -8,15 +8,13 @@ use object_store::{
     client::{HttpRequest, HttpRequestBody},
     path::Path,
 };
+use ottla_connect_api::{Error, Problem, Result};
+use ottla_connect_http::{exchange, is_denial};
+use ottla_connect_s3::client::{BoundedClient, plain_url, retry_config};
 use reqwest::{Method, StatusCode, Url};
 
 use super::{RETRIES, access::Target};
-use crate::{
-    api::{Error, Problem, Result},
-    http::{exchange, is_denial},
-    iceberg::catalog::properties::{PREFIX, Properties, problem},
-    s3::client::{BoundedClient, plain_url, retry_config},
-};
+use crate::catalog::properties::{PREFIX, Properties, problem};
 
 pub(super) const ADVICE: &str =
     "check the table's location, and iceberg.catalog.adls.connection-string.*";

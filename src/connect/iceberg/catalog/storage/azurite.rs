@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ottla_connect_api::Sandbox;
+use ottla_connect_s3::client::http_client;
 use ring::hmac;
 
 use super::*;
-use crate::{
-    api::Sandbox,
-    iceberg::{catalog::properties::Properties, commit::fixtures::properties},
-    s3::client::http_client,
-};
+use crate::{catalog::properties::Properties, commit::fixtures::properties};
 
 fn files(keys: &[(&str, &str)]) -> ObjectFiles {
     let (url, sandbox) = (std::env::var("OTTLA_TEST_AZURE").unwrap(), Sandbox::default());

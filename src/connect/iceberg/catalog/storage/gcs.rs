@@ -6,13 +6,11 @@ use object_store::{
     ObjectStore,
     gcp::{GcpCredential, GoogleCloudStorageBuilder},
 };
+use ottla_connect_api::Problem;
+use ottla_connect_s3::client::{BoundedClient, plain_url, retry_config};
 
 use super::{RETRIES, access::Target};
-use crate::{
-    api::Problem,
-    iceberg::catalog::properties::{PREFIX, Properties, problem},
-    s3::client::{BoundedClient, plain_url, retry_config},
-};
+use crate::catalog::properties::{PREFIX, Properties, problem};
 
 pub(super) const ADVICE: &str = "check the table's location, and iceberg.catalog.gcs.service.host";
 const HOST: &str = "gcs.service.host";

@@ -14,6 +14,8 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use ottla_connect_api::{Error, Result, Sandbox};
+use ottla_connect_file::{io_error, open_directory};
 use ottla_core::base::run_blocking_inline;
 use rustix::{
     fs::{self, AtFlags, Dir, FileType, Mode, OFlags},
@@ -21,10 +23,6 @@ use rustix::{
 };
 
 use super::{MAX_READ_BYTES, Storage, Upload, too_large, too_short};
-use crate::{
-    api::{Error, Result, Sandbox},
-    file::{io_error, open_directory},
-};
 
 /// The absolute path of a location such as `/a`, `file:/a` or `file:///a`.
 pub(crate) fn local_path(location: &str) -> Option<&Path> {

@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use ottla_connect_api::{Error, Result};
 
 pub(super) use self::{
     access::{Access, AccessSource},
@@ -20,7 +21,6 @@ pub(super) use self::{
     objects::ObjectFiles,
     s3::{access_keys, region},
 };
-use crate::api::{Error, Result};
 
 /// The largest file that is read whole.
 const MAX_READ_BYTES: usize = 128 << 20;

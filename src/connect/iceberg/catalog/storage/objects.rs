@@ -7,17 +7,15 @@ use futures::{StreamExt as _, future::BoxFuture};
 use object_store::{
     Error as StoreError, GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt, path::Path,
 };
+use ottla_connect_api::{Error, Problem, Result};
+use ottla_connect_s3::client::{Advice, classify};
 use parking_lot::Mutex;
 
 use super::{
     AccessSource, LocalFiles, MAX_READ_BYTES, Storage, Upload, access::Target, azure, gcs,
     is_host_label, local_path, s3, too_large, too_short,
 };
-use crate::{
-    api::{Error, Problem, Result},
-    iceberg::catalog::properties::Properties,
-    s3::client::{Advice, classify},
-};
+use crate::catalog::properties::Properties;
 
 /// Below the client's limit on a response.
 const RANGE_BYTES: u64 = 4 << 20;

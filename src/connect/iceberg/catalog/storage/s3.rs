@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use object_store::{Error as StoreError, ObjectStore, aws::AwsCredential};
+use ottla_connect_api::Problem;
+use ottla_connect_s3::client::{Address, with_encryption, worker_credentials};
 
 use super::{RETRIES, access::Target, is_host_label};
-use crate::{
-    api::Problem,
-    iceberg::catalog::properties::{PREFIX, Properties, problem},
-    s3::client::{Address, with_encryption, worker_credentials},
-};
+use crate::catalog::properties::{PREFIX, Properties, problem};
 
 pub(super) const ADVICE: &str =
     "check client.region, s3.endpoint and s3.path-style-access under iceberg.catalog";

@@ -9,6 +9,7 @@ use std::{
 };
 
 use arrow_array::{ArrayRef, Int64Array, StringArray, cast::AsArray, types::Int64Type};
+use ottla_connect_api::{Phase, Result};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
@@ -17,15 +18,12 @@ use super::{
     world::{PARTITIONS, State},
 };
 use crate::{
-    api::{Phase, Result},
-    iceberg::{
-        commit::{WRITER_KEY, fixtures::encode},
-        mirror::Batch,
-        rows::{FILE_PATH_ID, head},
-        spec::{
-            Change, Content, DataFile, Entry, Field, Literal, MAIN, ManifestWriter, Schema,
-            Snapshot, SnapshotRef, Type, Update, write_manifest_list,
-        },
+    commit::{WRITER_KEY, fixtures::encode},
+    mirror::Batch,
+    rows::{FILE_PATH_ID, head},
+    spec::{
+        Change, Content, DataFile, Entry, Field, Literal, MAIN, ManifestWriter, Schema, Snapshot,
+        SnapshotRef, Type, Update, write_manifest_list,
     },
 };
 

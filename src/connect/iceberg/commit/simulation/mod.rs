@@ -17,6 +17,7 @@ mod world;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_client::Partition;
+use ottla_connect_api::{Error, Result};
 use ottla_core::base::TokioClock;
 use rand::{SeedableRng, rngs::SmallRng};
 use tokio::{
@@ -33,14 +34,11 @@ use super::{
     fixtures::{properties, schema, source, write},
 };
 use crate::{
-    api::{Error, Result},
-    iceberg::{
-        catalog::{Table, TableName},
-        mirror::{Batch, Overwrite},
-        rows::{Formats, Key},
-        spec::{PartitionSpec, TableMetadata},
-        upkeep::{Policy, Rounds},
-    },
+    catalog::{Table, TableName},
+    mirror::{Batch, Overwrite},
+    rows::{Formats, Key},
+    spec::{PartitionSpec, TableMetadata},
+    upkeep::{Policy, Rounds},
 };
 
 const RUNS: usize = 8;

@@ -4,18 +4,16 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_client::Partition;
+use ottla_connect_api::{Phase, Result};
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::index::sample};
 use tokio::time::sleep;
 
 use super::world::{PARTITIONS, RECORDS, State, World};
 use crate::{
-    api::{Phase, Result},
-    iceberg::{
-        commit::{Begin, Offsets, TableWriter, Work, fixtures::source},
-        mirror::{Batch, Overwrite, Repairs},
-        rows::{Formats, Key},
-        spec::{Change, MAIN, Update},
-    },
+    commit::{Begin, Offsets, TableWriter, Work, fixtures::source},
+    mirror::{Batch, Overwrite, Repairs},
+    rows::{Formats, Key},
+    spec::{Change, MAIN, Update},
 };
 
 const REPAIRS: usize = 3;
@@ -54,7 +52,9 @@ async fn stage_schema(writer: &TableWriter, repairs: &mut Repairs) -> Result<boo
             break;
         }
         if !writer.update_schema(&schema, Some(id)).await? && !repairs.is_outdated()? {
-            return Err(crate::api::Error::retriable("the task was fenced, or has lost a race"));
+            return Err(ottla_connect_api::Error::retriable(
+                "the task was fenced, or has lost a race",
+            ));
         }
         is_superseded |= repairs.follow()?;
     }

@@ -10,24 +10,22 @@ use std::{
 use arrow_array::ArrayRef;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use ottla_connect_api::{Error, ModelLog, Position, Result};
 use parking_lot::Mutex;
 use rand::{RngExt, rngs::SmallRng};
 use tokio::time::sleep;
 
 use super::keys::Model;
 use crate::{
-    api::{Error, ModelLog, Position, Result},
-    iceberg::{
-        catalog::{Outcome, Storage, TableCatalog, Upload},
-        commit::{
-            Ledger, WRITER_KEY,
-            fixtures::{Row, decode, schema, source},
-        },
-        spec::{
-            Change, Content, DataFile, Entry, Field, MAIN, ManifestFile, ManifestWriter, RefKind,
-            Snapshot, SnapshotRef, TableMetadata, Type, Update, read_manifest, read_manifest_list,
-            write_manifest_list,
-        },
+    catalog::{Outcome, Storage, TableCatalog, Upload},
+    commit::{
+        Ledger, WRITER_KEY,
+        fixtures::{Row, decode, schema, source},
+    },
+    spec::{
+        Change, Content, DataFile, Entry, Field, MAIN, ManifestFile, ManifestWriter, RefKind,
+        Snapshot, SnapshotRef, TableMetadata, Type, Update, read_manifest, read_manifest_list,
+        write_manifest_list,
     },
 };
 

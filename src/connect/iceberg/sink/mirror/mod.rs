@@ -8,6 +8,7 @@ mod repair;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use indexmap::IndexSet;
+use ottla_connect_api::{Error, History, Lossy, LossyModes, Report, Result};
 use ottla_core::base::{TopicId, shell_word};
 use tokio::time::Instant;
 
@@ -24,13 +25,10 @@ use super::{
     units::Unit,
 };
 use crate::{
-    api::{Error, History, Lossy, LossyModes, Report, Result},
-    iceberg::{
-        commit::{Offsets, Source, TableWriter, Topics, Work, never_data},
-        mirror::{Batch, Overwrite, Unavailable},
-        rows::{Format, Key},
-        spec::{Field, Schema, Snapshot, TableMetadata},
-    },
+    commit::{Offsets, Source, TableWriter, Topics, Work, never_data},
+    mirror::{Batch, Overwrite, Unavailable},
+    rows::{Format, Key},
+    spec::{Field, Schema, Snapshot, TableMetadata},
 };
 
 /// How long a held delete waits for the next record, which a transform may have dropped.

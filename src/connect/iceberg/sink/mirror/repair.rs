@@ -1,17 +1,16 @@
 //! A mirror's repair as its users see it: the problems that it shows, raises and resolves.
 
+use ottla_connect_api::{History, Marker, Phase, Position, Report, Result};
+
 use super::{
     NEW_COLUMN, OPERATION, Place, RECORD_KEY, REPLAYED, SEVERAL_TOPICS, TOMBSTONE, UNAVAILABLE,
     UNORDERED, row_count,
 };
 use crate::{
-    api::{History, Marker, Phase, Position, Report, Result},
-    iceberg::{
-        commit::{Begin, TableWriter, never_data},
-        mirror::Repairs,
-        sink::{settings::Settings, suspects::Suspects},
-        spec::Field,
-    },
+    commit::{Begin, TableWriter, never_data},
+    mirror::Repairs,
+    sink::{settings::Settings, suspects::Suspects},
+    spec::Field,
 };
 
 /// Starts the key of the problem about a repair that did not replace its table.
@@ -19,7 +18,7 @@ const NO_REPAIR: &str = "repair";
 
 /// Withdraws the lasting problems of a table whose rows are all replaced. `columns` are those that it
 /// has ever had. With `is_ordered`, its topic has not grown since.
-pub(in crate::iceberg::sink) fn resolve_problems<'a>(
+pub(in crate::sink) fn resolve_problems<'a>(
     table: &str,
     report: &Report,
     columns: impl IntoIterator<Item = &'a Field>,
@@ -32,8 +31,8 @@ pub(in crate::iceberg::sink) fn resolve_problems<'a>(
     columns.into_iter().for_each(|it| suspects.resolve(&format!("{NEW_COLUMN}.{}", it.name)));
 }
 
-pub(in crate::iceberg::sink) struct Repair {
-    pub(in crate::iceberg::sink) state: Repairs,
+pub(in crate::sink) struct Repair {
+    pub(in crate::sink) state: Repairs,
     writer: TableWriter,
     report: Report,
 }
@@ -65,7 +64,7 @@ impl Repair {
     }
 
     /// Passes a marker, after which `next` is the position. Call [`super::Mirror::follow_repair`] next.
-    pub(in crate::iceberg::sink) async fn mark(
+    pub(in crate::sink) async fn mark(
         &mut self,
         place: Place<'_>,
         next: Position,
@@ -107,7 +106,7 @@ impl Repair {
     }
 
     /// Replaces the table if every partition has passed the end of its repair.
-    pub(in crate::iceberg::sink) async fn publish(&mut self, history: &History) -> Result<()> {
+    pub(in crate::sink) async fn publish(&mut self, history: &History) -> Result<()> {
         let Some(repair) = self.state.complete() else { return Ok(()) };
         // Any later run publishes a complete repair, but none would know of problems to resolve.
         if repair.staging.iter().all(|staging| !staging.has_suspects) {

@@ -21,6 +21,10 @@ use std::{
 
 use futures::{StreamExt as _, future::BoxFuture, stream};
 use ottla_client::{Client, Partition};
+use ottla_connect_api::{
+    Commits, Data, Error, FailedTopic, History, Origin, PinStore, Rejected, Report, Result,
+    SinkOffsets, SinkRecord, SinkTask,
+};
 use ottla_core::base::TopicId;
 use ottla_service::topic_log::client_error;
 use tokio::time::Instant;
@@ -36,14 +40,8 @@ use super::{
     values,
 };
 use crate::{
-    api::{
-        Commits, Data, Error, FailedTopic, History, Marker, Origin, PinStore, Rejected, Report,
-        Result, SinkOffsets, SinkRecord, SinkTask,
-    },
-    iceberg::{
-        catalog::Catalog,
-        commit::{CONCURRENCY, Offsets, Source, never_data},
-    },
+    catalog::Catalog,
+    commit::{CONCURRENCY, Offsets, Source, never_data},
 };
 
 /// A commit starts early once the entries of finished files take this much memory.

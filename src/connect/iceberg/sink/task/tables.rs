@@ -8,25 +8,23 @@ use std::{
 
 use indexmap::IndexMap;
 use ottla_client::{Client, Partition};
+use ottla_connect_api::{Error, History, Marker, Origin, PinStore, Report, Result};
 use ottla_core::base::TopicId;
 use tokio::time::Instant;
 
 use super::{Owned, OwnedPartitions, find, in_table};
 use crate::{
-    api::{Error, History, Marker, Origin, PinStore, Report, Result},
-    iceberg::{
-        catalog::{Catalog, TableName},
-        commit::{Handover, TableWriter, never_data},
-        rows::Pool,
-        sink::{
-            derived,
-            destination::{self, Destination},
-            dropped::DroppedTables,
-            envelope::Input,
-            markers::WaitingMarkers,
-            mirror,
-            settings::Settings,
-        },
+    catalog::{Catalog, TableName},
+    commit::{Handover, TableWriter, never_data},
+    rows::Pool,
+    sink::{
+        derived,
+        destination::{self, Destination},
+        dropped::DroppedTables,
+        envelope::Input,
+        markers::WaitingMarkers,
+        mirror,
+        settings::Settings,
     },
 };
 

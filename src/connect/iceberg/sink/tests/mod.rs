@@ -7,6 +7,7 @@ mod mirror;
 use std::{collections::BTreeMap, fs, path::PathBuf, sync::Arc, time::Duration};
 
 use ottla_client::Partition;
+use ottla_connect_api::*;
 use ottla_core::base::{SystemClock, TopicId};
 use ottla_data::converter::{avro, json};
 use parquet::file::{reader::FileReader as _, serialized_reader::SerializedFileReader};
@@ -22,12 +23,9 @@ use super::{
     values,
 };
 use crate::{
-    api::*,
-    iceberg::{
-        catalog::TableName,
-        rows::{Encoder, Format, WriteOptions},
-        spec::{self, Literal, PartitionSpec, Type as Kind},
-    },
+    catalog::TableName,
+    rows::{Encoder, Format, WriteOptions},
+    spec::{self, Literal, PartitionSpec, Type as Kind},
 };
 
 const TOPIC_ID: TopicId = TopicId(uuid::Uuid::from_u128(1));

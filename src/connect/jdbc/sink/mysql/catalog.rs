@@ -3,23 +3,21 @@
 use std::{sync::Arc, time::Duration};
 
 use indexmap::IndexMap;
+use ottla_connect_api::{Error, Result};
+use ottla_connect_database::mysql::{quote_identifier, quote_literal, quote_table};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::values;
 use crate::{
-    api::{Error, Result},
-    jdbc::{
-        mysql::Session,
-        session::{Fault, TextRow},
-        sink::{
-            dependencies::Dependencies,
-            locks,
-            table::{Column, Generation, MARK, Table, TableName},
-            widening::Kind,
-        },
+    mysql::Session,
+    session::{Fault, TextRow},
+    sink::{
+        dependencies::Dependencies,
+        locks,
+        table::{Column, Generation, MARK, Table, TableName},
+        widening::Kind,
     },
-    mysql::{quote_identifier, quote_literal, quote_table},
 };
 
 const SYSTEM_DATABASES: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
@@ -39,10 +37,10 @@ struct ForeignKey {
 
 /// The server's foreign keys, and when they expire.
 #[derive(Default)]
-pub(in crate::jdbc::sink) struct Catalog(Mutex<Option<(Arc<[ForeignKey]>, Instant)>>);
+pub(in crate::sink) struct Catalog(Mutex<Option<(Arc<[ForeignKey]>, Instant)>>);
 
 impl Catalog {
-    pub(in crate::jdbc::sink) async fn describe(
+    pub(in crate::sink) async fn describe(
         &self,
         session: &Session,
         name: &TableName,
@@ -119,7 +117,7 @@ impl Catalog {
     }
 
     /// Whether the foreign keys from and to `tables` hold. The locks last until the commit.
-    pub(in crate::jdbc::sink) async fn holds(
+    pub(in crate::sink) async fn holds(
         &self,
         session: &Session,
         tables: &[String],
@@ -188,7 +186,7 @@ impl Catalog {
 }
 
 /// A warning if the server hides triggers in `database` from the user. MariaDB shows them to writers.
-pub(in crate::jdbc::sink) async fn check_triggers(
+pub(in crate::sink) async fn check_triggers(
     session: &Session,
     database: &str,
 ) -> Result<Option<String>, Fault> {

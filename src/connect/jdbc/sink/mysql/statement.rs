@@ -2,21 +2,20 @@
 
 use std::slice;
 
+use ottla_connect_api::Error;
+use ottla_connect_database::mysql::{Client, Failure};
+
 use crate::{
-    api::Error,
-    jdbc::{
-        mysql::Session,
-        session::{Cause, Fault},
-        sink::{
-            batch::Group,
-            dependencies::Order,
-            options::Operation,
-            row::Row,
-            statement::{Count, Sql, Statement},
-            table::Generation,
-        },
+    mysql::Session,
+    session::{Cause, Fault},
+    sink::{
+        batch::Group,
+        dependencies::Order,
+        options::Operation,
+        row::Row,
+        statement::{Count, Sql, Statement},
+        table::Generation,
     },
-    mysql::{Client, Failure},
 };
 
 const MAX_STATEMENT_ROWS: usize = 1000;
@@ -32,10 +31,7 @@ const ALTERATIONS: [u16; 5] = [1264, 1265, 1292, 1366, 1406];
 
 /// The statements of a group, in order. One with [`Count::Inserted`] runs only if the statement
 /// before it has found no row.
-pub(in crate::jdbc::sink) fn plan<'a>(
-    group: &'a Group<'a>,
-    session: &Session,
-) -> Vec<Statement<'a>> {
+pub(in crate::sink) fn plan<'a>(group: &'a Group<'a>, session: &Session) -> Vec<Statement<'a>> {
     let Some(Row { table, shape, .. }) = group.rows.first() else { return Vec::new() };
     let (sql, name) = (Text { sql: Sql { table, shape } }, &table.name);
     let key: Vec<_> = (shape.columns[..shape.key_len].iter())
@@ -123,7 +119,7 @@ fn fitting(rows: &[&Row], session: &Session) -> usize {
 }
 
 /// Returns the statements' row counts, or the first error with its statement's index.
-pub(in crate::jdbc::sink) async fn execute(
+pub(in crate::sink) async fn execute(
     session: &Session,
     statements: &[Statement<'_>],
 ) -> Result<Vec<u64>, (usize, Fault)> {
@@ -184,9 +180,12 @@ async fn run(
         for warning in client.query("SHOW WARNINGS").await? {
             if let Some(code) = warning.parse(1).filter(|code| ALTERATIONS.contains(code)) {
                 let (state, message) = ("22000".to_owned(), warning.string(2));
-                return Err(
-                    Failure::Server(crate::mysql::ServerError { code, state, message }).into()
-                );
+                return Err(Failure::Server(ottla_connect_database::mysql::ServerError {
+                    code,
+                    state,
+                    message,
+                })
+                .into());
             }
         }
     }

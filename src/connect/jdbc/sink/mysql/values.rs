@@ -5,19 +5,17 @@
 
 use bigdecimal::BigDecimal;
 use jiff::{Timestamp, tz::TimeZone};
+use ottla_connect_api::{Error, Lossy, Result, Schema, Type, Value, logical};
+use ottla_connect_database::mysql::{quote_bytes, quote_literal};
 
 use crate::{
-    api::{Error, Lossy, Result, Schema, Type, Value, logical},
-    jdbc::{
-        number,
-        sink::{
-            change::Cell,
-            table::{Column, Generation},
-            values::{self, Logical, RowFormat, Unit, geometry, mismatch, out_of_range, precision},
-        },
-        time::{self, MICROS_PER_DAY},
+    number,
+    sink::{
+        change::Cell,
+        table::{Column, Generation},
+        values::{self, Logical, RowFormat, Unit, geometry, mismatch, out_of_range, precision},
     },
-    mysql::{quote_bytes, quote_literal},
+    time::{self, MICROS_PER_DAY},
 };
 
 /// MySQL's and MariaDB's collation that tells all strings apart, even by trailing spaces.
@@ -28,7 +26,7 @@ const MAX_KEY_CHARS: usize = 768;
 const MAX_EXPONENT: u64 = 400;
 /// The limits of `DECIMAL`.
 const MAX_PRECISION: i32 = 65;
-pub(in crate::jdbc::sink) const MAX_SCALE: i32 = 30;
+pub(in crate::sink) const MAX_SCALE: i32 = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Family {
@@ -78,7 +76,7 @@ pub(super) fn column(sql: String, kind: &str) -> Column {
 
 /// The type of a new column, which is part of a key of `key_len` columns unless that is 0. It
 /// contains no text from the schema.
-pub(in crate::jdbc::sink) fn column_type(
+pub(in crate::sink) fn column_type(
     schema: &Schema,
     key_len: usize,
     is_from_mysql: bool,
@@ -135,7 +133,7 @@ fn decimal_scale(schema: &Schema) -> Result<Option<i32>> {
 }
 
 /// The default of a new column of the type `kind`.
-pub(in crate::jdbc::sink) fn default(
+pub(in crate::sink) fn default(
     schema: &Schema,
     value: &Value,
     kind: &str,
@@ -154,7 +152,7 @@ pub(in crate::jdbc::sink) fn default(
 }
 
 /// Returns a value's literal, and notes in `row` what it loses.
-pub(in crate::jdbc::sink) fn for_column(
+pub(in crate::sink) fn for_column(
     cell: &Cell<'_>,
     column: &Column,
     row: &RowFormat<'_>,

@@ -4,7 +4,7 @@
 //! Renaming the staging table would lose the copy's grants, views and indexes, and PostgreSQL's
 //! `TRUNCATE` would show older snapshots an empty table.
 
-use crate::jdbc::{
+use crate::{
     session::Dialect,
     sink::{
         options::Options,

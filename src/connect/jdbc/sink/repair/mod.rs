@@ -20,6 +20,7 @@ use std::{
 };
 
 use ottla_client::Partition;
+use ottla_connect_api::{Error, Marker, Origin, Phase, Positions, Result, SinkRecord};
 use serde::{Deserialize, Serialize};
 
 use self::{
@@ -40,12 +41,9 @@ use super::{
     writers::Writers,
 };
 use crate::{
-    api::{Error, Marker, Origin, Phase, Positions, Result, SinkRecord},
-    jdbc::{
-        DEFAULT_PROGRESS_TABLE,
-        connection::within,
-        session::{Fault, Session},
-    },
+    DEFAULT_PROGRESS_TABLE,
+    connection::within,
+    session::{Fault, Session},
 };
 
 const NOTE_PREFIX: &str = "repair:";

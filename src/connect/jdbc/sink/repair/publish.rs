@@ -4,17 +4,16 @@
 //! PostgreSQL alters the copy in the transaction of the rows. MySQL commits each definition, so it fills
 //! a new table and renames that if the copy must lose values. Every step can be repeated after a crash.
 
+use ottla_connect_api::{Error, Result};
+
 use super::{Scratch, merge::Merge, reshape::Reshape, stage::Stage};
 use crate::{
-    api::{Error, Result},
-    jdbc::{
-        session::{Cause, Dialect, Fault, Session},
-        sink::{
-            evolution, freeze, integrity,
-            options::Options,
-            problems::Found,
-            table::{Catalog, Generation, Table, TableName},
-        },
+    session::{Cause, Dialect, Fault, Session},
+    sink::{
+        evolution, freeze, integrity,
+        options::Options,
+        problems::Found,
+        table::{Catalog, Generation, Table, TableName},
     },
 };
 

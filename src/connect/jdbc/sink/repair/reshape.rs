@@ -1,16 +1,15 @@
 //! Plans how the copy gets the columns, types and key of a staging table. No I/O.
 
+use ottla_connect_api::Result;
+
 use super::stage::Stage;
 use crate::{
-    api::Result,
-    jdbc::{
-        session::Dialect,
-        sink::{
-            evolution,
-            options::Options,
-            table::{Column, Generation, Table},
-            widening,
-        },
+    session::Dialect,
+    sink::{
+        evolution,
+        options::Options,
+        table::{Column, Generation, Table},
+        widening,
     },
 };
 

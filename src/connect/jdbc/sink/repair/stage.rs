@@ -3,30 +3,29 @@
 //! A column whose type the sink may not change has the copy's type. Staging then rejects the values
 //! that the copy would alter, and publishing converts nothing.
 
+use ottla_connect_api::Result;
+
 use crate::{
-    api::Result,
-    jdbc::{
-        session::Dialect,
-        sink::{
-            options::Options,
-            table::{Column, Table, TableName},
-        },
+    session::Dialect,
+    sink::{
+        options::Options,
+        table::{Column, Table, TableName},
     },
 };
 
-pub(in crate::jdbc::sink) struct Stage {
-    pub(in crate::jdbc::sink) name: TableName,
+pub(in crate::sink) struct Stage {
+    pub(in crate::sink) name: TableName,
     /// `None` if the repair creates it.
     pub(super) copy: Option<Table>,
     /// Whether the sink may change the copy's key and types.
-    pub(in crate::jdbc::sink) may_reshape: bool,
+    pub(in crate::sink) may_reshape: bool,
     /// The key of the problem that describes doubtful staged rows.
-    pub(in crate::jdbc::sink) problem: String,
+    pub(in crate::sink) problem: String,
 }
 
 impl Stage {
     /// The copy's column for a field. Fails if the copy lacks it, and cannot gain it.
-    pub(in crate::jdbc::sink) fn column(
+    pub(in crate::sink) fn column(
         &self,
         field: &str,
         is_key: bool,
@@ -55,7 +54,7 @@ impl Stage {
     }
 
     /// Whether a user has chosen the type of the copy's `column`.
-    pub(in crate::jdbc::sink) fn keeps_type(&self, column: &Column) -> bool {
+    pub(in crate::sink) fn keeps_type(&self, column: &Column) -> bool {
         !self.may_reshape || column.kind.is_none() || column.type_name == "jsonb"
     }
 }

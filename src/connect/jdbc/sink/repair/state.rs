@@ -6,13 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use ottla_connect_api::Marker;
 use serde::{Deserialize, Serialize};
-
-use crate::api::Marker;
 
 /// Where a record is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::jdbc::sink) enum Route {
+pub(in crate::sink) enum Route {
     Copy,
     Staging,
     /// Nowhere, because a snapshot follows it.
@@ -158,10 +157,10 @@ impl Repair {
 mod tests {
     use std::collections::BTreeSet;
 
+    use ottla_connect_api::Phase;
     use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
     use super::*;
-    use crate::api::Phase;
 
     const KEYS: usize = 9;
 

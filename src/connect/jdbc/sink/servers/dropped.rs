@@ -1,7 +1,8 @@
 //! A dropped table stops its topic, and a new one does not.
 
+use ottla_connect_database::mysql::testing;
+
 use super::*;
-use crate::mysql::testing;
 
 async fn resume(db: &Fixture, report: &Report, committed: Option<i64>) -> Sink {
     let mut task = start_in(db, &DEBEZIUM, REPLICA, report.clone(), History::default()).await;

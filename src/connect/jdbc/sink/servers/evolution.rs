@@ -1,11 +1,13 @@
 //! Migrations of the source: added, dropped, renamed and widened columns.
 
+use ottla_connect_api::loss_id;
+use ottla_connect_database::mysql::testing;
+
 use super::{
     mysql::decimal,
     types::{debezium, double, long},
     *,
 };
-use crate::{api::loss_id, mysql::testing};
 
 fn with_default(schema: Schema, default: Value, value: Value) -> Data {
     Data::new(schema.with_default(default), value)
@@ -198,7 +200,7 @@ async fn only_the_sinks_own_tables_are_widened() {
 async fn a_finer_time_arrives_exactly_or_is_a_bad_record() {
     let coarse = [
         ("t", debezium("time.Time", Type::Int32, Value::Int32(1))),
-        ("at", Data::new(crate::api::logical::timestamp(), Value::Int64(1))),
+        ("at", Data::new(ottla_connect_api::logical::timestamp(), Value::Int64(1))),
     ];
     let fine = [("t", long("time.MicroTime", 1001)), ("at", long("time.MicroTimestamp", 1001))];
     for db in

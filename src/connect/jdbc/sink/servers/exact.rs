@@ -2,13 +2,15 @@
 //! records are rejected. The database converts each stored value back to its number or text.
 
 use bigdecimal::BigDecimal;
+use ottla_connect_api::logical;
+use ottla_connect_database::mysql::testing;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use super::{
     types::{bytes, debezium, double, long, string, structure},
     *,
 };
-use crate::{api::logical, jdbc::session::Dialect, mysql::testing};
+use crate::session::Dialect;
 
 struct Case {
     /// The value for a random number, and the text that the expressions return for it.
@@ -142,7 +144,7 @@ fn cases() -> Vec<Case> {
         case(
             |n| {
                 (
-                    string("time.ZonedTimestamp", &crate::jdbc::time::format_iso(n / 2)),
+                    string("time.ZonedTimestamp", &crate::time::format_iso(n / 2)),
                     (n / 2).to_string(),
                 )
             },

@@ -1,7 +1,8 @@
 //! Change events that active foreign keys would reject or cascade one by one.
 
+use ottla_connect_api::headers;
+
 use super::*;
-use crate::api::headers;
 
 const FAMILY: &str = "
     CREATE TABLE c (id int PRIMARY KEY, big text, n int UNIQUE DEFERRABLE,
@@ -82,7 +83,7 @@ async fn changes_may_precede_the_snapshot_of_their_parents() {
     assert_eq!(task.put(numbered(1, [record(7, last)]), false).await, Ok(Vec::new()));
     assert_eq!(db.sql("SELECT parent FROM c ORDER BY id").await, ["1", "7"]);
     let resolved = task.report.take_loss_changes().resolved;
-    assert!(resolved.contains(&crate::api::loss_id(r#"unchecked "c""#)));
+    assert!(resolved.contains(&ottla_connect_api::loss_id(r#"unchecked "c""#)));
 }
 
 #[tokio::test]

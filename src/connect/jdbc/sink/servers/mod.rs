@@ -18,15 +18,13 @@ mod writes;
 use std::sync::Arc;
 
 use ottla_client::Partition;
+use ottla_connect_api::{
+    Data, Error, Field, Header, History, Origin, Record, Report, Schema, SinkConnector as _,
+    SinkRecord, SinkTask, TaskContext, Type, Value,
+};
 
 use super::{Flavor, JdbcSink};
-use crate::{
-    api::{
-        Data, Error, Field, Header, History, Origin, Record, Report, Schema, SinkConnector as _,
-        SinkRecord, SinkTask, TaskContext, Type, Value,
-    },
-    jdbc::testing::{Fixture, Running, assert_contains},
-};
+use crate::testing::{Fixture, Running, assert_contains};
 
 const CONFLUENT: JdbcSink = JdbcSink(Flavor::Confluent);
 const DEBEZIUM: JdbcSink = JdbcSink(Flavor::Debezium);
@@ -59,7 +57,7 @@ async fn start_in(
 /// PostgreSQL, and each server of MySQL's family.
 async fn databases(setup: &str) -> Vec<Fixture> {
     let mut all = vec![Fixture::new(setup).await];
-    for server in crate::mysql::testing::servers() {
+    for server in ottla_connect_database::mysql::testing::servers() {
         all.push(Fixture::mysql(&server, setup).await);
     }
     all

@@ -1,12 +1,11 @@
 //! The sink on MySQL and MariaDB, and their change events on PostgreSQL.
 
+use ottla_connect_api::logical;
+use ottla_connect_database::mysql::{Settings, testing};
+
 use super::{
     types::{array, bits, bytes, debezium, double, long, string, structure},
     *,
-};
-use crate::{
-    api::logical,
-    mysql::{Settings, testing},
 };
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, name varchar(5))";
@@ -296,7 +295,7 @@ mod long {
                 let keys = format!("{UPSERT} | {}", db.new_mysql_user(privileges).await);
                 db.sql(&format!("GRANT TRIGGER ON other.* TO {}", db.schema)).await;
                 let config = db.config(&CONFLUENT, &keys);
-                let options = crate::jdbc::sink::Options::new(&config, CONFLUENT.0).unwrap();
+                let options = crate::sink::Options::new(&config, CONFLUENT.0).unwrap();
                 let session = options.database.connect(&db.environment.sandbox, &[]).await.unwrap();
                 let seen = session.number("SELECT count(*) FROM information_schema.triggers WHERE trigger_schema = DATABASE()");
                 let is_hidden = seen.await.ok() == Some(Some(0));
@@ -401,7 +400,7 @@ mod long {
                  &useUnicode=true&enabledTLSProtocols=TLSv1.2 | auto.create=true",
                 db.schema
             );
-            let review = crate::api::Connector::validate(
+            let review = ottla_connect_api::Connector::validate(
                 &CONFLUENT,
                 &db.config(&CONFLUENT, &keys),
                 &db.environment,

@@ -1,10 +1,11 @@
 //! A table that fails pauses only its topic, and a repair cures it.
 
+use ottla_connect_api::{Phase, SinkOffsets};
+
 use super::{
     repairs::{marker, of_partition, renamed_key},
     *,
 };
-use crate::api::{Phase, SinkOffsets};
 
 const KEYS: &str = "topics=t,u | batch.size=2";
 

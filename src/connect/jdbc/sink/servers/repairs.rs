@@ -2,17 +2,15 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use ottla_connect_api::{
+    Marker, ModelLog,
+    Phase::{self, Begin, End},
+    loss_id,
+};
+use ottla_connect_database::mysql::testing;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use super::*;
-use crate::{
-    api::{
-        Marker, ModelLog,
-        Phase::{self, Begin, End},
-        loss_id,
-    },
-    mysql::testing,
-};
 
 const ROWS: &str = "SELECT id, name FROM t ORDER BY id";
 

@@ -1,12 +1,12 @@
 //! Dependent rows are not written again after a failure.
 
+use ottla_connect_api::ModelLog;
 use ottla_core::base::TopicId;
 
 use super::{
     order::{TREE, child},
     *,
 };
-use crate::api::ModelLog;
 
 async fn start_with(db: &Fixture, keys: &str, history: History) -> Sink {
     start_in(db, &CONFLUENT, &format!("{UPSERT} | {keys}"), Report::default(), history).await

@@ -1,7 +1,9 @@
 //! The column type and the stored value of each schema.
 
+use ottla_connect_api::logical;
+
 use super::*;
-use crate::{api::logical, jdbc::time};
+use crate::time;
 
 pub(super) fn debezium(name: &str, kind: Type, value: Value) -> Data {
     Data::new(optional(kind).with_name(format!("io.debezium.{name}")), value)

@@ -1,7 +1,8 @@
 //! Nothing stands in for a TOAST value that an update has left out as unchanged.
 
+use ottla_connect_api::headers;
+
 use super::*;
-use crate::api::headers;
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, n int, big text)";
 

@@ -137,7 +137,7 @@ async fn hostile_names_and_values_stay_data() {
         to(hostile, record(2, row([("c1", text("NULL")), (hostile, defaulted)]))),
     ];
     put(&mut task, records).await;
-    let table = crate::postgres::quote_identifier(hostile).unwrap();
+    let table = ottla_connect_database::postgres::quote_identifier(hostile).unwrap();
     let rows = db.sql(&format!("TABLE victim; TABLE {table} ORDER BY id")).await;
     assert_eq!(rows, [format!("1|{hostile}|{hostile}"), "2|NULL|null".to_owned()]);
 
@@ -277,7 +277,7 @@ async fn a_truncate_in_a_merged_topic_empties_only_a_copy_of_its_own_table() {
     for (format, rows) in [("t", 1), ("${source.table}", 0)] {
         let db = Fixture::new("CREATE TABLE t AS SELECT 1 AS id").await;
         let keys = format!("truncate.enabled=true | collection.name.format={format}");
-        let headers = vec![crate::api::headers::merged()];
+        let headers = vec![ottla_connect_api::headers::merged()];
         let truncate = Record { key: Data::default(), headers, ..change(1, "t", "t", 0, &[]) };
         let mut task = start(&db, &DEBEZIUM, &keys).await;
         let rejected = try_put(&mut task, [truncate], false).await.unwrap();

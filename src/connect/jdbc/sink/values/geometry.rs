@@ -1,18 +1,19 @@
 //! Reads Debezium's geometries, which have a spatial reference ID and well-known binary (WKB).
 
+use ottla_connect_api::{Result, Schema, Value};
+
 use super::{mismatch, part};
-use crate::api::{Result, Schema, Value};
 
 /// In the type of PostGIS's extended WKB: a reference ID follows.
 const HAS_SRID: u32 = 0x2000_0000;
 
 /// The reference ID, which is 0 if there is none.
-pub(in crate::jdbc::sink) fn srid(schema: &Schema, value: &Value) -> u32 {
+pub(in crate::sink) fn srid(schema: &Schema, value: &Value) -> u32 {
     part(schema, value, "srid").as_i64().and_then(|srid| srid.try_into().ok()).unwrap_or(0)
 }
 
 /// Returns the reference ID and the WKB.
-pub(in crate::jdbc::sink) fn parts(schema: &Schema, value: &Value) -> Result<(u32, Vec<u8>)> {
+pub(in crate::sink) fn parts(schema: &Schema, value: &Value) -> Result<(u32, Vec<u8>)> {
     let wkb = match ["wkb", "x", "y"].map(|name| part(schema, value, name)) {
         [Value::Bytes(wkb), ..] => wkb.to_vec(),
         [_, Value::Float64(x), Value::Float64(y)] => {
@@ -24,7 +25,7 @@ pub(in crate::jdbc::sink) fn parts(schema: &Schema, value: &Value) -> Result<(u3
 }
 
 /// Extended WKB, which equals the WKB if there is no reference ID.
-pub(in crate::jdbc::sink) fn extended(schema: &Schema, value: &Value) -> Result<Vec<u8>> {
+pub(in crate::sink) fn extended(schema: &Schema, value: &Value) -> Result<Vec<u8>> {
     let (srid, mut wkb) = parts(schema, value)?;
     let [order, a, b, c, d, ..] = wkb[..] else { return Err(mismatch()) };
     let ordered = |number: u32| if order == 0 { number.swap_bytes() } else { number };

@@ -10,13 +10,11 @@ use std::{
 };
 
 use jiff::tz::TimeZone;
+use ottla_connect_api::{Error, Lossy, Result, Schema, Type, Value, logical};
 use serde_json::Value as Json;
 
 use super::{change, table::Column};
-use crate::{
-    api::{Error, Lossy, Result, Schema, Type, Value, logical},
-    jdbc::time::{self, MICROS_PER_DAY},
-};
+use crate::time::{self, MICROS_PER_DAY};
 
 /// Debezium's numbers for infinite dates, which have overflowed in Java.
 const INFINITY_DAYS: i32 = -2_147_472_692;

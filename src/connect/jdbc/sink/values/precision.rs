@@ -1,14 +1,12 @@
 //! Detects the values that a column rounds or truncates without an error.
 
+use ottla_connect_api::Lossy;
+
 use super::interval;
-use crate::{api::Lossy, jdbc::number};
+use crate::number;
 
 /// Prepares text for a column of the type `target`. Also returns what the stored value loses.
-pub(in crate::jdbc::sink) fn fit(
-    text: String,
-    target: &str,
-    modifier: i32,
-) -> (String, Option<Lossy>) {
+pub(in crate::sink) fn fit(text: String, target: &str, modifier: i32) -> (String, Option<Lossy>) {
     use Lossy::{ReplaceText, RoundNumbers, TruncateTimes};
     let digits = |most| if modifier < 0 { most } else { (modifier & 0xffff).min(most) };
     let (loss, is_lost) = match target {
@@ -38,7 +36,7 @@ pub(in crate::jdbc::sink) fn fit(
 }
 
 /// Whether `text` has a zone other than UTC, which a column of the type `target` ignores.
-pub(in crate::jdbc::sink) fn drops_zone(text: &str, target: &str) -> bool {
+pub(in crate::sink) fn drops_zone(text: &str, target: &str) -> bool {
     const NOT_ZONES: [&str; 8] = ["", "Z", "UTC", "GMT", "AM", "PM", "AD", "BC"];
     let is_zone = |word: &str| !NOT_ZONES.iter().any(|other| other.eq_ignore_ascii_case(word));
     ["date", "time", "timestamp"].contains(&target) && {
@@ -63,7 +61,7 @@ fn integer(text: String) -> (String, bool) {
 }
 
 /// The smallest scale that holds a number, such as -2 for 300.
-pub(in crate::jdbc::sink) fn scale(text: &str) -> i32 {
+pub(in crate::sink) fn scale(text: &str) -> i32 {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let length = |digits: &str| i32::try_from(digits.len()).unwrap_or(i32::MAX);

@@ -8,15 +8,13 @@ mod mysql;
 
 use std::time::Duration;
 
+use ottla_connect_api::{Error, Result};
 use tokio::time::Instant;
 use tokio_postgres::types::Type;
 
 pub(super) use self::mysql::check_visibility;
 use super::query::failed;
-use crate::{
-    api::{Error, Result},
-    jdbc::session::Session,
-};
+use crate::session::Session;
 
 /// How long a writer may delay a scan before the status names it.
 const PROBLEM_AFTER: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });

@@ -7,15 +7,13 @@
 
 use std::time::Duration;
 
+use ottla_connect_api::Error;
 use tokio::time::Instant;
 
 use crate::{
-    api::Error,
-    jdbc::{
-        session::{Cause, Fault, Session},
-        source::options::Options,
-        time::MICROS_PER_SECOND,
-    },
+    session::{Cause, Fault, Session},
+    source::options::Options,
+    time::MICROS_PER_SECOND,
 };
 
 const TRANSACTIONS: &str = "information_schema.innodb_trx";
@@ -114,7 +112,7 @@ impl Writers {
 
 /// Whether polls wait for all transactions, and a warning if they cannot see all statements. Fails
 /// if they must wait for transactions that the user cannot see.
-pub(in crate::jdbc::source) async fn check_visibility(
+pub(in crate::source) async fn check_visibility(
     session: &Session,
     options: &Options,
 ) -> Result<(bool, Option<String>), Fault> {

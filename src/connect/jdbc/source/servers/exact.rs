@@ -1,10 +1,11 @@
 //! A poll returns random, null and extreme values of each type exactly, or reports their rows as bad.
 
 use bigdecimal::BigDecimal;
+use ottla_connect_database::mysql::testing;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use super::*;
-use crate::{jdbc::time, mysql::testing};
+use crate::time;
 
 /// A column's type, and for a random number a SQL expression with its value, or `None` for a bad record.
 type Case = (&'static str, fn(i64) -> (String, Option<Value>));

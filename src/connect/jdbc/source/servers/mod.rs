@@ -3,13 +3,11 @@
 mod exact;
 mod mysql;
 
+use ottla_connect_api::{Record, SourceBatch, Value, logical};
 use serde_json::json;
 
 use super::*;
-use crate::{
-    api::{Record, SourceBatch, Value, logical},
-    jdbc::testing::{Fixture, Running, assert_contains},
-};
+use crate::testing::{Fixture, Running, assert_contains};
 
 type Source = Running<dyn SourceTask>;
 

@@ -1,7 +1,8 @@
 //! The source on MySQL and MariaDB.
 
+use ottla_connect_database::mysql::{Settings, testing};
+
 use super::*;
-use crate::mysql::{Settings, testing};
 
 async fn check_modes(server: &Settings) {
     let setup = "CREATE TABLE t (id int unsigned AUTO_INCREMENT PRIMARY KEY, at datetime(6) NOT NULL);

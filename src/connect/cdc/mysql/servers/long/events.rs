@@ -173,7 +173,7 @@ fn former_keys_apply_and_others_are_noted_or_rejected() {
     };
     let settings = |pairs| {
         let config = definition().parse(raw(pairs))?;
-        crate::cdc::mysql::settings::Settings::new(&config, false)
+        crate::mysql::settings::Settings::new(&config, false)
     };
     let former =
         settings("database.whitelist=d table.whitelist=.*a database.history.kafka.topic=t")

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::cdc::pins::tests::{Model, REVIEW, SCHEMA, SECRET, Step, review};
+use crate::pins::tests::{Model, REVIEW, SCHEMA, SECRET, Step, review};
 
 const KEYS: [&str; 2] = ["column.mask.with.2.chars", "column.exclude.list"];
 

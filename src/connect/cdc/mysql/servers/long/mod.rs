@@ -14,7 +14,7 @@ use std::{
 };
 
 use super::*;
-use crate::cdc::testing::assert_fatal;
+use crate::testing::assert_fatal;
 
 /// A server that stops when it is dropped.
 struct OwnServer {

@@ -3,7 +3,7 @@
 use rand::prelude::*;
 
 use super::*;
-use crate::cdc::mysql::binlog::{Gtid, GtidSet, RowsKind};
+use crate::mysql::binlog::{Gtid, GtidSet, RowsKind};
 
 const CONVERTERS: &str = "io.debezium.connector.binlog.converters";
 
@@ -152,7 +152,7 @@ async fn generated_values_agree() {
 #[ignore = "needs MySQL or MariaDB"]
 async fn every_character_set_decodes_as_in_the_server() {
     let all: String = ('\0'..='\u{ffff}').chain(['😀', '\u{20000}', '\u{10ffff}']).collect();
-    let all = crate::mysql::quote_bytes(all.as_bytes());
+    let all = ottla_connect_database::mysql::quote_bytes(all.as_bytes());
     for server in testing::servers() {
         let mut bench = Bench::new(server).await;
         let query = "SELECT CHARACTER_SET_NAME FROM information_schema.CHARACTER_SETS WHERE CHARACTER_SET_NAME <> 'binary'";

@@ -5,16 +5,14 @@ mod long;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use ottla_connect_api::{ConfigDef, Key, KeyType, Sandbox, Schema, Value};
+use ottla_connect_database::mysql::{
+    Client, Settings, connect,
+    testing::{self, new_database, run},
+};
 
 use super::*;
-use crate::{
-    api::{ConfigDef, Key, KeyType, Sandbox, Schema, Value},
-    cdc::mysql::binlog::{Body, Decoder, Event, Rows, TableMap},
-    mysql::{
-        Client, Settings, connect,
-        testing::{self, new_database, run},
-    },
-};
+use crate::mysql::binlog::{Body, Decoder, Event, Rows, TableMap};
 
 type Cells = Vec<Result<Value, Inexact>>;
 
@@ -132,7 +130,7 @@ impl Bench {
             .client
             .query(&format!("SELECT {} FROM {table} ORDER BY id", list.join(", ")))
             .await;
-        let convert = |row: &crate::mysql::Row| {
+        let convert = |row: &ottla_connect_database::mysql::Row| {
             codecs.iter().zip(row.values()).map(|(it, cell)| it.from_text(cell)).collect()
         };
         (definition, rows.unwrap().iter().map(convert).collect())

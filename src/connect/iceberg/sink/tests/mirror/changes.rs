@@ -179,7 +179,7 @@ async fn a_problem_counts_its_records_until_it_is_dismissed() {
 
 #[tokio::test]
 async fn every_mode_handles_a_truncate() {
-    let headers = vec![crate::api::headers::truncate()];
+    let headers = vec![headers::truncate()];
     let transformed = Record { headers, ..record("null", "{'_cdc': {'op': 'T'}}") };
     let row = record("{'id': 1}", "{'id': 1, '_cdc': {'op': 'I'}}");
     for keys in [MIRROR, ".cdc-field=_cdc.op", ".cdc-field=op", ".upsert-mode-enabled=true", ""] {
@@ -208,7 +208,7 @@ async fn a_truncate_in_a_merged_topic_is_rejected() {
     let it = Fixture::new();
     let mut run = it.run(MIRROR).await;
     run.commit([event("c", 1, "")]).await;
-    let merged = Record { headers: vec![crate::api::headers::merged()], ..truncate() };
+    let merged = Record { headers: vec![headers::merged()], ..truncate() };
     assert!(run.put([merged]).await[0].contains("rows of other tables"));
     assert_eq!(it.live().await.len(), 1);
 }
@@ -247,7 +247,7 @@ async fn a_transformed_truncate_applies_whatever_fields_it_has_gained() {
     let it = Fixture::new();
     let mut run = it.run(".cdc-field=_cdc_op").await;
     run.commit([record("{'id': 1}", "{'id': 1, '_cdc_op': 'I', 'day': 1}")]).await;
-    let headers = vec![crate::api::headers::truncate()];
+    let headers = vec![headers::truncate()];
     run.commit([Record { headers, ..record("null", "{'_cdc_op': 'T', 'day': 2}") }]).await;
     assert_eq!(it.live().await, [""; 0]);
 }

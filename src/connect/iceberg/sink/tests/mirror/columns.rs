@@ -1,7 +1,7 @@
 //! What a mirror stores in a column, and what it reports about it.
 
 use super::*;
-use crate::iceberg::sink::Converted;
+use crate::sink::Converted;
 
 #[tokio::test]
 async fn debeziums_decimals_and_infinities_are_converted_only_on_request() {
@@ -89,7 +89,7 @@ async fn a_value_that_the_capture_could_not_represent_is_restored_or_rejected() 
         let after = ("after", (*row.schema.unwrap()).clone(), row.value);
         let mut event = typed(vec![after, ("op", Schema::new(Type::String), "c".into())]);
         Arc::make_mut(event.value.schema.as_mut().unwrap()).name = Some("t.Envelope".into());
-        event.headers.push(crate::api::headers::with_exact_value("n", text));
+        event.headers.push(headers::with_exact_value("n", text));
         for (mode, suffix) in [(MIRROR, ""), ("", " c")] {
             let it = Fixture::new();
             let keys = format!("{mode}|.default-id-columns=id|ottla.lossy.modes={modes}");
@@ -166,8 +166,7 @@ async fn only_the_field_of_the_operation_needs_no_column() {
 async fn a_confirmed_column_is_dropped_and_only_a_later_record_adds_it_again() {
     let it = Fixture::new();
     it.run(OWN).await.commit([event("c", 1, "'secret': 'x', 'n': 1")]).await;
-    let kind = ConnectorKind::Sink(Arc::new(IcebergSink));
-    let tables = Tables::open(&kind, &it.config(OWN), &it.environment).unwrap();
+    let tables = Tables::open(&it.config(OWN), &it.environment).unwrap();
     let table = tables.describe("c").await.unwrap()[0].take();
     assert_eq!(table["topics"], serde_json::json!(["t"]));
     assert_eq!(table["columns"][0], serde_json::json!({"name": "id", "drop": null}));
@@ -227,8 +226,7 @@ async fn a_comparison_ignores_a_dropped_column_in_the_topic_but_not_in_the_sourc
     let keys = format!("{OWN}|iceberg.table.db.t.ottla.drop.columns={token}");
     it.run(&keys).await.commit([event("c", 2, "'n': 2")]).await;
 
-    let kind = ConnectorKind::Sink(Arc::new(IcebergSink));
-    let tables = Tables::open(&kind, &it.config(&keys), &it.environment).unwrap();
+    let tables = Tables::open(&it.config(&keys), &it.environment).unwrap();
     for is_from_topic in [true, false] {
         let mut table = tables.load("db.t").await.unwrap().unwrap();
         let record = event("r", 1, "'n': 1, 'old': 'y'");

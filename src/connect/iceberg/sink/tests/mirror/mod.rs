@@ -12,7 +12,7 @@ mod unchanged;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::iceberg::{
+use crate::{
     catalog::Table,
     commit::{Edit, Plan, Source, TableWriter, Work, fixtures::source},
     rows::{Formats, Leaf, Listing, Reader, cells},

@@ -27,8 +27,7 @@ async fn unchanged_values_come_from_the_batch_or_the_table() {
 #[tokio::test]
 async fn an_unavailable_value_fails_its_commit_unless_it_may_be_null_or_a_snapshot_follows() {
     let update = event("u", 2, "'text': '~'");
-    let pending =
-        Record { headers: vec![crate::api::headers::snapshot_pending()], ..update.clone() };
+    let pending = Record { headers: vec![headers::snapshot_pending()], ..update.clone() };
     for (keys, record, expected) in [
         ("", update.clone(), None),
         ("ottla.lossy.modes=replace_with_null", update, Some(&["1 a", "2 -", "3 c"][..])),
@@ -115,7 +114,8 @@ async fn a_new_row_keeps_a_value_that_equals_the_placeholder() {
 
 #[tokio::test]
 async fn a_header_marks_a_value_as_unchanged_whatever_stands_in_for_it() {
-    use crate::api::headers::{missing, unchanged};
+    use ottla_connect_api::headers::{missing, unchanged};
+
     let it = Fixture::new();
     let mut run = it.run(MIRROR).await;
     run.commit([event("c", 1, "'a': 'old', 'b': 'old', 'c': 'old'")]).await;
