@@ -16,7 +16,8 @@ pub const REPAIR_HEADER: &str = "__ottla.repair";
 pub const SNAPSHOT_PENDING_HEADER: &str = "__ottla.snapshot.pending";
 /// On a truncate that `DebeziumTransform` has made a row, to which other transforms may add fields.
 pub const TRUNCATE_HEADER: &str = "__ottla.truncate";
-/// On a truncate whose topic does not have exactly the rows of its table.
+/// On a truncate whose topic does not have exactly the rows of its table. SQL also puts it on a lone
+/// `End` marker, in place of a removal that a query cannot pass on.
 pub const MERGED_HEADER: &str = "__ottla.merged";
 /// Followed by the name of a field that cannot represent its value. The header has that value.
 pub const EXACT_PREFIX: &str = "__ottla.exact.";
