@@ -399,6 +399,8 @@ async fn types(connection: &mut Connection, columns: &[Column]) -> Result<PgType
                 typtypmod, scale(0::money::numeric),
                 (SELECT json_agg(enumlabel ORDER BY enumsortorder) FROM pg_enum
                  WHERE enumtypid = t.oid),
+                (SELECT json_agg(json_build_array(enumlabel, e.xmin::text::int8) ORDER BY e.oid)
+                 FROM pg_enum e WHERE enumtypid = t.oid AND NOT e.xmin = t.xmin AND age(e.xmin) >= 0),
                 to_json(({TYPE_PARTS})::int8[])
          FROM pg_type t WHERE t.oid = ANY (ARRAY(
              SELECT id FROM unnest('{{{}}}'::oid[]) own (atttypid),
@@ -408,7 +410,7 @@ async fn types(connection: &mut Connection, columns: &[Column]) -> Result<PgType
     );
     let mut types = PgTypes::default();
     for row in connection.query(&sql).await? {
-        let [oid, name, kind, is_array, modifier, money_scale, labels, parts] = row;
+        let [oid, name, kind, is_array, modifier, money_scale, labels, altered, parts] = row;
         let parts: Vec<u32> = json_list(&parts)?;
         let found = match (&*kind, &parts[..]) {
             ("d", &[base]) => PgType::Domain { base, modifier: parse(&modifier)? },
@@ -420,6 +422,9 @@ async fn types(connection: &mut Connection, columns: &[Column]) -> Result<PgType
             _ => PgType::Other,
         };
         types.by_oid.insert(parse(&oid)?, found);
+        if !altered.is_empty() {
+            types.altered_labels.insert(parse(&oid)?, json_list(&altered)?);
+        }
         types.money_scale = parse(&money_scale)?;
     }
     Ok(types)

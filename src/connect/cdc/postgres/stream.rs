@@ -430,7 +430,7 @@ impl Stream {
             error.context(format_args!("cannot describe {}.{}", relation.schema, relation.name))
         })?;
         // VACUUM and ANALYZE also cause the message. Keeping the schemas keeps converters' caches.
-        let table = match self.tables.remove(&oid).flatten() {
+        let mut table = match self.tables.remove(&oid).flatten() {
             Some((_, table)) if table.description == description => table,
             _ => match Table::new(description, &self.settings) {
                 Ok(table) => table,
@@ -441,6 +441,9 @@ impl Stream {
                 }
             },
         };
+        if let Some(xid) = self.tracker.xid() {
+            table.forget_labels_after(xid);
+        }
         if table.is_emitted && settings.hides_columns {
             self.unchecked.insert(oid);
         }

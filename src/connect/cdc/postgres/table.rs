@@ -198,6 +198,11 @@ impl Table {
         })
     }
 
+    /// See [`PgTypes::forget_labels_after`].
+    pub(super) fn forget_labels_after(&mut self, xid: u32) {
+        self.seen_types.forget_labels_after(xid);
+    }
+
     /// Changes the schema so that the row converts at the next attempt.
     pub(super) fn relax(&mut self, mismatch: Mismatch, settings: &Settings) -> Result<()> {
         let mut description = self.description.clone();

@@ -128,6 +128,31 @@ async fn a_label_that_is_added_and_renamed_between_two_checks_is_a_gap_inside_an
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
+async fn a_label_whose_name_is_used_again_is_a_gap_but_later_labels_are_none() {
+    const TABLE: &str = "CREATE TYPE e AS ENUM ('a'); CREATE TABLE t (id int PRIMARY KEY, v e)";
+    for (later, repairs) in [
+        ("ALTER TYPE e ADD VALUE 'x'; ALTER TYPE e ADD VALUE 'y'", 0),
+        ("ALTER TYPE e RENAME VALUE 'new' TO 'old'; ALTER TYPE e ADD VALUE 'new'", 1),
+    ] {
+        let mut db = Fixture::new(TABLE, &EXACT).await;
+        let mut records = db.run().await;
+        for sql in [
+            "ALTER TYPE e ADD VALUE 'new'",
+            "INSERT INTO t VALUES (1, 'new')",
+            later,
+            "INSERT INTO t VALUES (2, enum_last(NULL::e))",
+        ] {
+            db.sql(sql).await;
+        }
+        let mut task = db.start().await;
+        records.extend(db.settle(&mut task, &[]).await);
+        assert_eq!(markers(&records).len(), 2 * repairs, "{later}: {:?}", markers(&records));
+        db.stop(task).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn freezing_or_rewriting_the_catalog_is_no_gap() {
     let mut db = Fixture::new(TABLES, &EXACT).await;
     db.run().await;

@@ -66,6 +66,9 @@ pub(super) struct PgTypes {
     pub money_scale: u8,
     /// Whether an array of an enum has had a null element.
     pub has_null_labels: bool,
+    /// The labels that were added or renamed after their enum was created, by the enum's OID. Each
+    /// has the ID of that transaction.
+    pub altered_labels: BTreeMap<u32, Vec<(String, u32)>>,
 }
 
 impl PgTypes {
@@ -99,6 +102,25 @@ impl PgTypes {
         };
         let mut typed = parts.iter().zip(types.iter().cycle());
         typed.find_map(|(part, oid)| self.unknown_label_nested(*oid, part.as_deref()?, depth))
+    }
+
+    /// Makes a label unknown if it may have meant another one in the transaction `xid`: one that was
+    /// renamed afterwards, before its name was used again. That takes two later changes of the enum.
+    ///
+    /// One later ID proves nothing, because a transaction can use a label that was added while it ran.
+    pub(super) fn forget_labels_after(&mut self, xid: u32) {
+        let is_later = |writer: u32| writer.wrapping_sub(xid).cast_signed() > 0;
+        for (oid, altered) in &self.altered_labels {
+            let Some(PgType::Enum(labels)) = self.by_oid.get_mut(oid) else { continue };
+            let may_be_reused = altered.iter().filter(|(_, writer)| is_later(*writer)).count() > 1;
+            for (label, writer) in altered {
+                if may_be_reused && is_later(*writer) {
+                    labels.swap_remove(label);
+                } else {
+                    labels.insert(label.clone());
+                }
+            }
+        }
     }
 
     /// Adds a result of [`Self::unknown_label`] to its enum.
