@@ -2,16 +2,24 @@
 
 use ottla_connect_api::{Marker, Phase, Sandbox};
 use ottla_connect_database::postgres;
+use ottla_data::capture::MERGED_HEADER;
 
 use super::*;
 
 /// A running capture of the tables `t` and `u`, whose topics have two partitions, after its snapshot.
 async fn capture() -> (Fixture, postgres::Client, TaskHandle) {
+    let (it, db, task) = start_capture("").await;
+    it.until(|state| state.known_topics.len() == 2).await;
+    it.until_counts("u", [0, 1, 0]).await;
+    (it, db, task)
+}
+
+async fn start_capture(keys: &str) -> (Fixture, postgres::Client, TaskHandle) {
     let server = postgres::testing::server();
     let it = Fixture::new(&format!(
         "connector.class=PostgresConnector ottla.exact.copy=true topic.prefix=@ slot.name=@ \
          database.dbname=@ database.hostname={} database.port={} database.user={} \
-         database.password={} skipped.operations=none topic.creation.default.partitions=2",
+         database.password={} skipped.operations=none topic.creation.default.partitions=2 {keys}",
         server.host,
         server.port,
         server.user,
@@ -25,8 +33,6 @@ async fn capture() -> (Fixture, postgres::Client, TaskHandle) {
                   INSERT INTO t VALUES (1), (2); INSERT INTO u VALUES (1)";
     db.batch_execute(tables).await.unwrap();
     let task = it.start_stored();
-    it.until(|state| state.known_topics.len() == 2).await;
-    it.until_counts("u", [0, 1, 0]).await;
     (it, db, task)
 }
 
@@ -96,4 +102,33 @@ async fn the_offsets_of_a_held_table_are_reset_only_after_a_resync() {
     it.set("ottla.resync.public.t=1");
     it.runtime.reset_offsets(&it.name, &it.stored).await.unwrap();
     drop_slot(&it, &db).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster and PostgreSQL"]
+async fn a_truncate_is_marked_only_if_its_topic_merges_tables() {
+    for (target, rows, is_merged) in [("all", 3, true), ("$2.copy", 1, false)] {
+        let (it, db, task) = start_capture(&format!(
+            "transforms=r transforms.r.type=RegexRouter transforms.r.regex=(.*)[.]([tu]) \
+             transforms.r.replacement=$1.{target}"
+        ))
+        .await;
+        let table = target.replace("$2", "u");
+        it.until_counts(&table, [0, rows, 0]).await;
+        db.batch_execute("TRUNCATE u").await.unwrap();
+        let deadline = Instant::now() + TIMEOUT;
+        let truncate = loop {
+            let records = it.records(&format!(".public.{table}")).await;
+            if let Some(found) =
+                records.into_iter().find(|it| it.key.is_none() && it.value.is_some())
+            {
+                break found;
+            }
+            assert!(Instant::now() < deadline, "{:?}", it.probe.state.lock().statuses);
+            sleep(Duration::from_millis(50)).await;
+        };
+        assert_eq!(truncate.headers.iter().any(|it| &*it.name == MERGED_HEADER), is_merged);
+        task.stop(TIMEOUT).await;
+        drop_slot(&it, &db).await;
+    }
 }
