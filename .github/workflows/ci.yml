@@ -53,7 +53,7 @@ jobs:
       - name: Test
         run: |
           # The tests kill servers, whose children only --init reaps.
-          docker run --rm --init -e CI -e OTTLA_CACHE=/cache -v "$PWD:/checkout:ro" \
+          docker run --rm --init -e CI -e CARGO_INCREMENTAL=0 -e OTTLA_CACHE=/cache -v "$PWD:/checkout:ro" \
             -v "$RUNNER_TEMP/cache/ottla:/cache" -v "$RUNNER_TEMP/cache/crates:/usr/local/cargo/registry" \
             -v "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" "$IMAGE" bash -ec '
             rustup component add clippy rustfmt

@@ -74,8 +74,9 @@ in_source_copy() {
     if toolchain=$(cd "$ROOT" && rustup show active-toolchain 2>/dev/null); then
       export RUSTUP_TOOLCHAIN=${toolchain%%[[:space:]]*}
     fi
-    # The second variable overrides a shared `build.build-dir` in the user's configuration.
-    cd "$BUILD/source" && exec env CARGO_TARGET_DIR="$TARGET" CARGO_BUILD_BUILD_DIR="$TARGET" "$@"
+    # With CI set, cargo turns incremental compilation off, and so would reuse none of the crates in the
+    # cache. The second variable overrides a shared `build.build-dir` in the user's configuration.
+    cd "$BUILD/source" && exec env -u CI CARGO_TARGET_DIR="$TARGET" CARGO_BUILD_BUILD_DIR="$TARGET" "$@"
   ) || status=$?
   "${source_copy[@]}" collect "$ROOT" "$BUILD/source" || return 1
   return "$status"
