@@ -58,6 +58,14 @@ equal_clones() {
   has 'Fresh sample' <log
 }
 
+reuse_in_ci() {
+  create_clones
+  unset CI
+  prints a 'one 1'
+  CI=true prints b 'one 1'
+  has 'Fresh sample' <log
+}
+
 moved_files() {
   create_clones
   prints a 'one 1'
@@ -127,6 +135,7 @@ await_text() {
 test_build_cache() {
   check 'clones that differ each run their own code and read their own files' differing_clones
   check 'a new copy of a built tree compiles nothing' equal_clones
+  check 'CI compiles nothing that the cache has' reuse_in_ci
   check 'removed, moved and untracked files count' moved_files
   check "plain cargo in the user's target directory does not affect the cache" shared_target_directory
   check 'files that a command writes reach the checkout, but replace no edit' written_files
