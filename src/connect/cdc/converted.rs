@@ -53,6 +53,18 @@ pub(super) async fn rejected_columns(records: &[Record], types: &[&str]) -> Vec<
     rejected.into_iter().collect()
 }
 
+/// The schema that a sink reads from each converter that has schemas.
+pub(super) async fn schemas_after_conversion(data: &Data) -> Vec<(&'static str, SchemaRef)> {
+    let (url, mut schemas) = (serve_registry().await, Vec::new());
+    for class in [JSON, "AvroConverter", "ProtobufConverter", "JsonSchemaConverter"] {
+        let [mut writer, mut reader] =
+            [(); 2].map(|()| create(class, ("schema.registry.url", &url)));
+        let written = writer.serialize("t", data).await.expect(class);
+        schemas.push((class, reader.deserialize("t", written).await.unwrap().schema.unwrap()));
+    }
+    schemas
+}
+
 fn create(class: &str, (key, value): (&str, &str)) -> Box<dyn Converter> {
     let plugin = find(class).unwrap();
     let config = (plugin.definition)().parse([(key.to_owned(), value.to_owned())].into()).unwrap();

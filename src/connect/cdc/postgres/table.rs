@@ -160,7 +160,8 @@ impl Table {
                 omitted.push(column_id(index));
                 continue;
             };
-            value_fields.push(field);
+            let schema = types::with_text_mark(&conversion.codec, &field.schema);
+            value_fields.push(Field::new(field.name, schema));
             value.push(conversion);
         }
         let key_field = |index: usize| {

@@ -11,7 +11,7 @@ use super::{
     Flavor, locks,
     options::{KeyMode, Operation, Options},
     source::{self, Source},
-    values::{self, Logical, Unit},
+    values::{self, Logical, Unit, bytes},
 };
 use crate::time::MICROS_PER_DAY;
 
@@ -190,6 +190,16 @@ impl<'a> Change<'a> {
             _ => key_cells(origin, &record.key, row, options)?,
         };
         let key_len = cells.len();
+        // Only the value's schema marks text. A delete event has that schema too.
+        let columns = envelope.and_then(|it| it.schema.field("after")).map(|(_, after)| &**after);
+        let columns = columns.or(row.map(|row| row.schema));
+        for key in cells.iter_mut().filter(|key| bytes::is_unmarked(key.schema)) {
+            if let Some((_, schema)) = columns.and_then(|columns| columns.field(key.name))
+                && bytes::is_text(schema)
+            {
+                key.schema = schema;
+            }
+        }
         for cell in row.into_iter().flat_map(Row::cells) {
             let is_key = cells[..key_len].iter().any(|key| key.name == cell.name);
             if !is_key && options.writes_field(&record.topic, cell.name) {

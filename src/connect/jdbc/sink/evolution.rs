@@ -15,7 +15,7 @@ use super::{
     problems::Problems,
     repair::Stage,
     table::{Catalog, Column, Generation, MARK, Table, TableName},
-    values::{self, Logical, RowFormat, Unit},
+    values::{self, Logical, RowFormat, Unit, bytes},
     widening::{self, Need},
 };
 use crate::session::{Cause, Dialect, Fault, Session};
@@ -211,8 +211,12 @@ impl Definer<'_> {
     fn column(&self, index: usize, has_rows: bool) -> Result<String> {
         let Self { change, options, session, stage } = *self;
         let (cell, name) = (&change.cells[index], self.name(index)?);
-        let kept =
-            self.original(index)?.filter(|it| stage.is_some_and(|stage| stage.keeps_type(it)));
+        // A repair does not retype a column that already stores the bytes of a text.
+        let keeps_type = |column: &&Column| {
+            stage.is_some_and(|stage| stage.keeps_type(column))
+                || bytes::is_text(cell.schema) && bytes::has_binary_column(cell.schema, column)
+        };
+        let kept = self.original(index)?.filter(keeps_type);
         let default = default(cell, change).filter(|_| has_rows || kept.is_none());
         let (schema, default) = (cell.schema, default.unwrap_or(&Value::Null));
         let describe = || -> Result<(String, Option<String>)> {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use ottla_connect_api::{Error, Lossy, Result, Value, headers::SEND_UNCHANGED};
 
 use super::{
-    change::Change,
+    change::{Cell, Change},
     dependencies::Order,
     mysql,
     options::{Operation, Options},
     table::{Column, Generation, Table},
-    values::{self, RowFormat},
+    values::{self, RowFormat, bytes},
 };
 use crate::session::Dialect;
 
@@ -90,9 +90,22 @@ impl Row {
                 unchanged.push(index);
                 continue;
             }
-            let formatted = match options.dialect() {
+            let for_column = |cell: &Cell<'_>| match options.dialect() {
                 Dialect::Postgres => values::for_column(cell, column, &format),
                 Dialect::MySql => mysql::values::for_column(cell, column, &format),
+            };
+            let formatted = if !bytes::is_ambiguous(cell, column, options.dialect()) {
+                for_column(cell)
+            } else if operation == Operation::Delete && !change.is_captured {
+                // A tombstone has no value with the mark, but only text can have become such a key.
+                let schema = bytes::with_mark(cell.schema);
+                for_column(&Cell { schema: &schema, value: cell.value.clone(), ..*cell })
+            } else if is_key {
+                Err(Error::data(bytes::UNMARKED))
+            } else {
+                is_lossy = true;
+                let allowed = options.lossy.require(Lossy::ReplaceText, bytes::UNMARKED);
+                allowed.and_then(|()| for_column(cell))
             };
             let text = formatted.map_err(invalid)?;
             for loss in format.losses.take() {

@@ -5,7 +5,7 @@ use ottla_connect_api::calendar::{INFINITY, MICROS_PER_DAY, NEGATIVE_INFINITY};
 
 use super::*;
 use crate::{
-    converted::rejected_columns,
+    converted::{rejected_columns, schemas_after_conversion},
     testing::{after, rows_by_id},
     values::to_hex,
 };
@@ -207,6 +207,29 @@ async fn every_type_arrives_exactly_or_as_a_bad_record() {
     }
     assert_eq!(rows_by_id(&incremental), expected);
     assert_eq!(db.bad_records.len(), 3 * bad_rows);
+    db.stop(task).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn the_text_of_an_unknown_type_is_marked_except_in_the_key() {
+    let sql = "CREATE TYPE pair AS (n int, s text); CREATE DOMAIN place AS pg_lsn;
+        CREATE TABLE t (k pg_lsn PRIMARY KEY, p pair, a pair[], d place, b bytea);
+        INSERT INTO t VALUES ('0/1', (1, 'x'), '{}', NULL, 'x')";
+    let (mut db, mut task) = Fixture::started(sql, &[]).await;
+    let record = db.drain(&mut task).await.remove(0);
+    let marked = |row: &Schema| {
+        let is_marked = |schema: &Schema| schema.parameters.contains_key("__ottla.text");
+        let fields = row.fields().iter().filter(|field| match &field.schema.kind {
+            Type::Array(element) => is_marked(element),
+            _ => is_marked(&field.schema),
+        });
+        String::from_iter(fields.map(|field| &*field.name))
+    };
+    assert_eq!(marked(record.key.schema.as_ref().unwrap()), "");
+    for (class, schema) in schemas_after_conversion(&record.value).await {
+        assert_eq!(marked(schema.field("after").unwrap().1), "kpad", "{class}");
+    }
     db.stop(task).await;
 }
 

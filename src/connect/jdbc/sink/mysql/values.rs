@@ -56,6 +56,10 @@ fn family(column: &Column) -> Family {
     }
 }
 
+pub(in crate::sink) fn is_number(column: &Column) -> bool {
+    family(column) == Family::Number
+}
+
 /// A column of a type such as `decimal(5,2) unsigned`. Its modifier is the last number.
 pub(super) fn column(sql: String, kind: &str) -> Column {
     let modifier =
@@ -83,6 +87,7 @@ pub(in crate::sink) fn column_type(
     is_mariadb: bool,
 ) -> Result<String> {
     let bits = schema.parameters.get("length").and_then(|length| length.parse::<u8>().ok());
+    let is_binary = values::bytes::is_unmarked(schema);
     let name = match (values::logical(schema), &schema.kind) {
         (logical, _) if logical.has_nanos() => "bigint",
         (Logical::Decimal, _) if let Some(scale) = decimal_scale(schema)? => {
@@ -109,8 +114,8 @@ pub(in crate::sink) fn column_type(
         (_, Type::Int64) => "bigint",
         (_, Type::Float32) => "float",
         (_, Type::Float64) => "double",
-        (Logical::None, Type::Bytes) if key_len == 0 => "longblob",
-        (Logical::None, Type::Bytes) => {
+        (_, Type::Bytes) if is_binary && key_len == 0 => "longblob",
+        (_, Type::Bytes) if is_binary => {
             return Ok(format!("varbinary({})", MAX_KEY_CHARS / key_len));
         }
         (Logical::None, Type::Struct(_)) => return Err(values::nested_struct()),
@@ -197,8 +202,12 @@ fn literal(
         (Family::Binary, Logical::Point | Logical::Geometry, _) => {
             bytes(&geometry::extended(schema, value)?)
         }
-        (Family::Binary, Logical::None | Logical::Bits, Value::Bytes(raw))
-        | (Family::Geometry | Family::Text, Logical::None, Value::Bytes(raw)) => bytes(raw),
+        (Family::Binary, Logical::None | Logical::Bits, Value::Bytes(raw)) => bytes(raw),
+        (Family::Geometry | Family::Text, _, Value::Bytes(raw))
+            if values::bytes::is_unmarked(schema) =>
+        {
+            bytes(raw)
+        }
         (Family::Binary, ..) => bytes(text(schema, value, column, row)?.as_bytes()),
         _ => {
             let text = text(schema, value, column, row)?;
@@ -255,7 +264,9 @@ fn number(schema: &Schema, value: &Value, column: &Column, row: &RowFormat<'_>) 
         }
         (_, Some(number)) => number.to_string(),
         (Value::Boolean(flag), _) => u8::from(*flag).to_string(),
-        (Value::Bytes(_), _) if matches!(logical, Logical::Bits | Logical::None) => {
+        (Value::Bytes(_), _)
+            if matches!(logical, Logical::Bits) || values::bytes::is_unmarked(schema) =>
+        {
             bit(schema, value, row)?.ok_or_else(out_of_range)?.to_string()
         }
         _ => {

@@ -531,3 +531,20 @@ async fn a_user_who_may_not_create_the_staging_table_pauses_the_topic() {
         assert_eq!(db.sql(ROWS).await, ["1|old"]);
     }
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_binary_column_keeps_its_type_when_its_field_is_marked_as_text() {
+    for db in databases("").await {
+        let mut owner = Owner::new(&db, 0).await;
+        owner.put([change(1, "t", "r", 1, &[("v", types::bytes(b"0/1"))])]).await;
+        owner.put(repair(5, [change(2, "t", "r", 2, &[("v", types::marked("0/2"))])])).await;
+        assert_eq!(db.sql("SELECT id FROM t WHERE v = '0/2'").await, ["2"]);
+        let kind = format!(
+            "SELECT data_type FROM information_schema.columns \
+             WHERE table_schema = '{}' AND table_name = 't' AND column_name = 'v'",
+            db.schema
+        );
+        assert!(["bytea", "longblob"].contains(&&*db.sql(&kind).await[0]));
+    }
+}

@@ -268,14 +268,66 @@ async fn an_interval_that_its_column_would_truncate_is_a_bad_record() {
     }
 }
 
+/// A value of a type that the capture does not know.
+pub(super) fn marked(text: &str) -> Data {
+    let schema = optional(Type::Bytes).with_parameter("__ottla.text", "true");
+    Data::new(schema, bytes(text.as_bytes()).value)
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn the_text_of_an_unknown_type_reaches_a_column_of_that_type() {
+async fn marked_bytes_are_text_except_in_a_binary_column() {
     let db = Fixture::new(
-        "CREATE TYPE pair AS (a int, b text); CREATE TABLE t (p pair, l pg_lsn, b bytea)",
+        "CREATE TYPE pair AS (a int, b text);
+         CREATE TABLE t (p pair, s text, n int, a pair[], j jsonb, b bytea)",
     )
     .await;
-    let values = row([("p", bytes(b"(1,x)")), ("l", bytes(b"0/1")), ("b", bytes(br"\\"))]);
-    put(&mut start(&db, &CONFLUENT, "").await, [record(0, values)]).await;
-    assert_eq!(db.sql("TABLE t").await, [r"(1,x)|0/1|\x5c5c"]);
+    let pair = || marked("(1,é)");
+    let values = row([
+        ("p", pair()),
+        ("s", pair()),
+        ("n", marked("7")),
+        ("a", array(pair())),
+        ("j", array(pair())),
+        ("b", marked(r"\\")),
+        ("added", pair()),
+        ("list", array(pair())),
+    ]);
+    put(&mut start(&db, &CONFLUENT, "auto.evolve=true").await, [record(0, values)]).await;
+    let expected = r#"(1,é)|(1,é)|7|{"(1,é)",NULL}|["(1,é)", null]|\x5c5c|(1,é)|{"(1,é)",NULL}"#;
+    assert_eq!(db.sql("TABLE t").await, [expected]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn unmarked_bytes_need_a_binary_column() {
+    let db = Fixture::new("CREATE TABLE t (s text, l pg_lsn, a text[], b bytea)").await;
+    let one = |name: &str, value| record(0, row([(name, value)]));
+    let mut task = start(&db, &CONFLUENT, "").await;
+    for (name, value) in [("s", bytes(b"0/1")), ("l", bytes(b"0/1")), ("a", array(bytes(b"0/1")))] {
+        assert_contains(rejection(&mut task, one(name, value)).await, "use a binary column");
+    }
+    put(&mut task, [one("b", bytes(b"0/1"))]).await;
+    let mut task = start(&db, &CONFLUENT, "ottla.lossy.modes=replace_text").await;
+    put(&mut task, [one("s", bytes(b"0/1"))]).await;
+    assert_eq!(db.sql("SELECT concat(s, b) FROM t").await, [r"\x302f31"; 2]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_key_has_the_mark_of_its_field_in_the_value() {
+    let key = |id: &str| row([("k", bytes(id.as_bytes()))]);
+    let event = |op: &str, id: &str| {
+        let event = change(1, "t", op, 0, &[("k", marked(id))]);
+        Record { key: key(id), ..event }
+    };
+    let keys = format!("{REPLICA} | collection.name.format=t");
+    for setup in ["", "CREATE TABLE t (k int PRIMARY KEY)"] {
+        for db in databases(setup).await {
+            let inserts = ["1", "2", "3"].map(|id| event("c", id));
+            let deletes = [event("d", "1"), Record { key: key("2"), ..tombstone(0) }];
+            put(&mut start(&db, &DEBEZIUM, &keys).await, inserts.into_iter().chain(deletes)).await;
+            assert_eq!(db.sql("SELECT k FROM t").await, ["3"]);
+        }
+    }
 }

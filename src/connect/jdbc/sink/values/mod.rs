@@ -1,5 +1,6 @@
 //! Maps schemas to column types, and values to the text that PostgreSQL parses.
 
+pub(super) mod bytes;
 pub(super) mod geometry;
 mod interval;
 pub(super) mod precision;
@@ -23,9 +24,6 @@ const NEGATIVE_INFINITY_DAYS: i32 = INFINITY_DAYS + 1;
 const MAX_BITS: usize = 83_886_080;
 
 const NUMBER_TYPES: [&str; 6] = ["int2", "int4", "int8", "numeric", "float4", "float8"];
-/// The types that accept the hexadecimal form of bytes, or would silently accept them as text.
-const BYTES_TYPES: [&str; 9] =
-    ["bytea", "text", "varchar", "bpchar", "char", "name", "citext", "json", "jsonb"];
 
 /// Limits the text of one row. A decimal of one byte can have thousands of digits.
 const MAX_ROW_BYTES: usize = if cfg!(test) { 1 << 20 } else { 256 << 20 };
@@ -177,6 +175,7 @@ pub(super) fn column_type(schema: &Schema) -> Result<String> {
         (_, Type::Float32) => "real",
         (_, Type::Float64) => "double precision",
         (_, Type::String) => "text",
+        (_, Type::Bytes) if bytes::is_text(schema) => "text",
         (Logical::Geometry, _) | (_, Type::Bytes) => "bytea",
         (_, Type::Map { .. }) => "jsonb",
         // The rows of a multidimensional array cannot be null, empty or of different lengths.
@@ -309,13 +308,10 @@ fn plain(schema: &Schema, value: &Value, target: &str, row: &RowFormat<'_>) -> R
             text => text.to_owned(),
         },
         (Value::String(text), _) => text.to_string(),
-        // A capture sends a type that it does not know, such as a composite, as the bytes of its text.
-        (Value::Bytes(bytes), _) => match str::from_utf8(bytes) {
-            Ok(text) if !BYTES_TYPES.contains(&target) && !NUMBER_TYPES.contains(&target) => {
-                text.to_owned()
-            }
-            _ => hex(bytes),
-        },
+        (Value::Bytes(text), _) if bytes::is_text(schema) && target != "bytea" => {
+            str::from_utf8(text).map_err(|_| mismatch())?.to_owned()
+        }
+        (Value::Bytes(bytes), _) => hex(bytes),
         (Value::Array(elements), Type::Array(element))
             if !["json", "jsonb", "vector", "halfvec"].contains(&target) =>
         {
