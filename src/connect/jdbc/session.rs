@@ -56,6 +56,8 @@ pub(super) enum Cause {
     /// A duplicate or reserved name, too many columns, or a type or default that is not allowed.
     InvalidColumns,
     ForeignKey,
+    /// An `ON DELETE` action would reach rows that must stay. The sink finds this, not the server.
+    DeleteAction,
     /// A unique or exclusion constraint.
     Conflict,
     Unsupported,

@@ -265,7 +265,7 @@ pub(super) fn starts_key_change(record: &Record) -> bool {
 }
 
 /// Whether the record is the create event of a row whose key has changed.
-pub(super) fn ends_key_change(record: &Record) -> bool {
+fn ends_key_change(record: &Record) -> bool {
     record.headers.iter().any(|header| &*header.name == "__debezium.oldkey")
 }
 
@@ -317,6 +317,33 @@ pub(super) fn key_change_end(records: &[SinkRecord], start: usize) -> Option<usi
 /// The index of the delete event whose key change the record at `end` completes.
 pub(super) fn key_change_start(records: &[SinkRecord], end: usize) -> Option<usize> {
     (end.saturating_sub(2)..end).find(|start| key_change_end(records, *start) == Some(end))
+}
+
+/// The index of the delete event at `index`, or of the one whose tombstone is at `index`.
+pub(super) fn delete_event(records: &[SinkRecord], index: usize) -> Option<usize> {
+    let own = &records[index].record;
+    let at = index.checked_sub(own.value.value.is_null().into())?;
+    let event = &records[at].record;
+    let is_same = at == index || event.topic == own.topic && event.key.value == own.key.value;
+    (is_same && envelope(event)?.text("op") == Some("d")).then_some(at)
+}
+
+/// The record after the delete event at `delete` and its tombstone.
+pub(super) fn after_delete(records: &[SinkRecord], delete: usize) -> Option<&Record> {
+    let is_tombstone = records.get(delete + 1)?.record.value.value.is_null();
+    Some(&records.get(delete + 1 + usize::from(is_tombstone))?.record)
+}
+
+/// Whether an insert of the same transaction follows the delete event. PostgreSQL's WAL has nothing
+/// else for an update that moves a row to another partition.
+pub(super) fn may_change_partition(records: &[SinkRecord], delete: usize) -> bool {
+    let own = transaction(&records[delete].record);
+    after_delete(records, delete).and_then(envelope).is_some_and(|next| {
+        next.text("op") == Some("c")
+            && !next.is_from_mysql()
+            && own.is_some()
+            && next.transaction() == own
+    })
 }
 
 fn key_cells<'a>(

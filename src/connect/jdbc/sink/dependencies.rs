@@ -27,6 +27,9 @@ pub(super) const SQL: &str = "
         ('referenced', EXISTS (SELECT FROM pg_trigger JOIN pg_constraint k ON k.oid = tgconstraint
                                WHERE tgrelid = c.oid AND confrelid = c.oid)),
         ('partitioned', relkind = 'p'),
+        ('partition', relispartition),
+        ('moves_by_delete',
+         relkind = 'p' AND current_setting('server_version_num')::int < 150000),
         ('children', relkind = 'r' AND relhassubclass)) facts (kind, holds)
     WHERE c.oid = ANY ((SELECT oids FROM tree)::oid[]) AND holds
     UNION
@@ -49,6 +52,20 @@ pub(super) const SQL: &str = "
     FROM pg_trigger
     WHERE tgrelid = ANY ((SELECT oids FROM tree)::oid[]) AND tgenabled::text IN ('A',
         CASE current_setting('session_replication_role') WHEN 'replica' THEN 'R' ELSE 'O' END)
+    UNION
+    SELECT 'referrer',
+           CASE WHEN has_table_privilege(conrelid, 'SELECT') AND NOT row_security_active(conrelid)
+           THEN format('EXISTS (SELECT FROM %s c WHERE %s)', conrelid::regclass, (
+               SELECT string_agg(format('t.%I OPERATOR(%s.%s) c.%I', pa.attname,
+                                        oprnamespace::regnamespace, oprname, ca.attname), ' AND ')
+               FROM unnest(conkey, confkey, conpfeqop) u (own, other, equality)
+               JOIN pg_attribute ca ON (ca.attrelid, ca.attnum) = (conrelid, own)
+               JOIN pg_attribute pa ON (pa.attrelid, pa.attnum) = (confrelid, other)
+               JOIN pg_operator o ON o.oid = equality)) ELSE 'true' END,
+           '{}', false
+    FROM pg_trigger JOIN pg_constraint k ON k.oid = tgconstraint
+    WHERE tgrelid = ANY ((SELECT oids FROM tree)::oid[]) AND confrelid = tgrelid
+      AND confdeltype IN ('c', 'n', 'd')
     UNION
     SELECT 'cascaded', '', '{}', false FROM pg_constraint
     WHERE conrelid = ANY ((SELECT oids FROM tree)::oid[]) AND confdeltype = 'c'
@@ -88,8 +105,14 @@ pub(super) struct Dependencies {
     pub(super) has_children: bool,
     pub(super) has_deferrable: bool,
     pub(super) is_partitioned: bool,
-    /// Whether deleting a row deletes the rows that refer to it.
-    pub(super) cascades_deletes: bool,
+    /// Also set for a table that has partitions.
+    pub(super) is_partition: bool,
+    /// Before PostgreSQL 15, an update that moves a row to another partition causes its `ON DELETE`
+    /// actions.
+    pub(super) moves_by_delete: bool,
+    /// For each `ON DELETE` action, the SQL condition that it reaches a row from the row `t`. It is
+    /// `true` if the user cannot see all rows of the other table.
+    pub(super) referrers: Vec<String>,
     /// The foreign keys with an `ON DELETE` action, from or to this table.
     pub(super) actions: Vec<String>,
     pub(super) has_rules: bool,
@@ -123,6 +146,9 @@ impl Dependencies {
                 }
                 "children" => found.has_children = true,
                 "partitioned" => found.is_partitioned = true,
+                "partition" => found.is_partition = true,
+                "moves_by_delete" => found.moves_by_delete = true,
+                "referrer" => found.referrers.push(name),
                 "referenced" => found.is_referenced = true,
                 "cascaded" => found.is_deleted_by_cascade = true,
                 "unique_key_recheck" => {}
@@ -130,7 +156,6 @@ impl Dependencies {
                     found.has_foreign_key = true;
                     let is_action = kind.contains("_cascade_") || kind.contains("_set");
                     found.has_delete_action |= is_action && kind.contains("_del");
-                    found.cascades_deletes |= kind.contains("_cascade_del");
                     if is_action && kind.contains("_upd") {
                         found.propagated.extend(columns);
                     }
@@ -156,22 +181,22 @@ impl Dependencies {
     }
 
     /// Adds a foreign key of MySQL with its `ON DELETE` and `ON UPDATE` rules. `referenced` has the
-    /// columns of this table that it refers to.
+    /// columns of this table that it refers to, and the condition for [`Self::referrers`].
     pub(super) fn add_foreign_key(
         &mut self,
         name: &str,
         rules: [&String; 2],
         is_child: bool,
-        referenced: Option<Vec<String>>,
+        referenced: Option<(Vec<String>, String)>,
     ) {
         let [on_delete, on_update] = rules.map(|it| it == "CASCADE" || it.starts_with("SET"));
         let cascades = rules[0] == "CASCADE";
         self.has_foreign_key = true;
         self.is_deleted_by_cascade |= is_child && cascades;
         self.actions.extend(on_delete.then(|| name.to_owned()));
-        if let Some(columns) = referenced {
+        if let Some((columns, referrer)) = referenced {
             self.has_delete_action |= on_delete;
-            self.cascades_deletes |= cascades;
+            self.referrers.extend(on_delete.then_some(referrer));
             self.propagated.extend(columns.into_iter().filter(|_| on_update));
         }
     }

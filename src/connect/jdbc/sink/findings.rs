@@ -7,14 +7,13 @@ use ottla_client::Partition;
 use ottla_connect_api::{Report, SinkRecord};
 
 use super::{
-    change,
+    change, integrity,
     options::{Operation, Options},
     problems::Found,
     row::Row,
     statement::{Count, Statement},
     table::Table,
 };
-use crate::session::Dialect;
 
 /// The findings of one transaction.
 #[derive(Default)]
@@ -83,15 +82,7 @@ impl Inspector {
         for action in table.dependencies.actions.iter().filter(|_| options.deletes) {
             let first = self.by_action.entry(action.clone()).or_insert_with(|| partition.clone());
             if first != partition || is_divided || has_other_topics {
-                let disable = match options.dialect() {
-                    Dialect::Postgres => format!(
-                        "run: ALTER ROLE {} SET session_replication_role = replica",
-                        options.role()
-                    ),
-                    Dialect::MySql => {
-                        "add sessionVariables=foreign_key_checks=0 to the URL".to_owned()
-                    }
-                };
+                let disable = integrity::how_to_disable(options);
                 let message = format!(
                     "the foreign key {action} has an ON DELETE action, but table {} receives \
                      records in several partitions, so a delete can remove or change rows that \

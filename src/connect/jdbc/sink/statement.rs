@@ -3,6 +3,7 @@
 use std::{iter, ops::Range};
 
 use futures::{FutureExt as _, future::Either};
+use ottla_connect_api::Error;
 use ottla_connect_database::postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
 
@@ -13,7 +14,7 @@ use super::{
     row::{Row, Shape},
     table::{Column, Generation, Table},
 };
-use crate::session::{Fault, Session};
+use crate::session::{Cause, Dialect, Fault, Session};
 
 /// What a statement's row count means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +33,8 @@ pub(super) enum Count {
     KeptIdentity,
     /// The rows whose key equals a record's only by the column's collation.
     Collated,
+    /// The rows that are about to move, and that others refer to with an `ON DELETE` action.
+    Referenced,
 }
 
 pub(super) struct Statement<'a> {
@@ -39,6 +42,39 @@ pub(super) struct Statement<'a> {
     /// Not empty.
     pub(super) rows: &'a [&'a Row],
     pub(super) count: Count,
+}
+
+impl Statement<'_> {
+    /// Fails if the next statements must not take effect. Their own errors would hide the cause.
+    pub(super) fn check(&self, count: u64) -> Result<u64, Fault> {
+        if self.count == Count::Referenced && count > 0 {
+            let message = "the row's new key needs a delete, whose ON DELETE action would remove \
+                           or change the rows that refer to it";
+            return Err(Fault { error: Error::data(message), cause: Cause::DeleteAction });
+        }
+        Ok(count)
+    }
+}
+
+/// Precedes the statements of a [move](super::integrity::is_move), which has a group of its own.
+pub(super) fn find_referenced<'a>(group: &'a Group<'a>, dialect: Dialect) -> Statement<'a> {
+    let row @ Row { table, shape, .. } = group.rows[0];
+    let (sql, is_referenced) = (Sql { table, shape }, table.dependencies.referrers.join(" OR "));
+    let key = match shape.operation {
+        Operation::ChangeKey => sql.has_old_key(),
+        _ => sql.has_key(),
+    };
+    let sql = match dialect {
+        Dialect::MySql => mysql::statement::select_deleted(row, &is_referenced),
+        Dialect::Postgres => {
+            format!(
+                "SELECT FROM {} t, {} WHERE {key} AND ({is_referenced})",
+                table.target(),
+                sql.rows()
+            )
+        }
+    };
+    Statement { sql, rows: &group.rows, count: Count::Referenced }
 }
 
 /// The statements of a group, in order.
@@ -110,7 +146,9 @@ pub(super) async fn execute(
     }
     let mut counts = Vec::with_capacity(statements.len());
     for (index, response) in responses.into_iter().enumerate() {
-        counts.push(response.await.map_err(|error| (index, Fault::from(error)))?);
+        let result = response.await.map_err(Fault::from);
+        let checked = result.and_then(|count| statements[index].check(count));
+        counts.push(checked.map_err(|fault| (index, fault))?);
     }
     Ok(counts)
 }

@@ -99,13 +99,13 @@ enum Abort {
         error: Error,
         /// Whether later rows could make the same rows valid.
         may_be_incomplete: bool,
-        violates_foreign_key: bool,
+        cause: Cause,
     },
 }
 
 impl Abort {
     const fn bad_record(error: Error) -> Self {
-        Self::Rejected { error, may_be_incomplete: false, violates_foreign_key: false }
+        Self::Rejected { error, may_be_incomplete: false, cause: Cause::Other }
     }
 }
 
@@ -346,44 +346,40 @@ impl Writer<'_> {
                 .filter(|at| rows[*at].transaction != rows[at - 1].transaction)
                 .min_by_key(|at| at.abs_diff(rows.len() / 2));
             let is_end = is_last && pending.is_empty();
-            let may_be_moving = is_end && self.may_wait && integrity::may_start_move(rows);
-            let has_move = integrity::has_move(rows, self.records);
-            if (has_move || may_be_moving) && self.may_suspend().await? {
-                if let Some(at) = boundary {
-                    pending.extend([&rows[at..], &rows[..at]]);
-                    continue;
+            if is_end
+                && self.may_wait
+                && let Some(delete) = integrity::undecided_delete(rows, self.records)
+            {
+                // The delete waits alone if its transaction cannot.
+                match boundary.unwrap_or(if self.can_hold(rows) { 0 } else { delete }) {
+                    0 => return Ok(Some(Stop::Incomplete(first.first_record))),
+                    at => pending.extend([&rows[at..], &rows[..at]]),
                 }
-                if has_move && !may_be_moving && self.write_suspended(rows).await? {
-                    continue;
-                }
-                if is_end && self.can_hold(rows) {
-                    return Ok(Some(Stop::Incomplete(first.first_record)));
-                }
+                continue;
             }
-            let (mut error, may_be_incomplete, violates_foreign_key) =
+            let (mut error, may_be_incomplete, cause) =
                 match within(TIMEOUT, self.transact(rows, Checks::Database)).await? {
                     None => continue,
                     Some(Abort::TableChanged) => {
                         return Ok(Some(Stop::TableChanged(first.first_record)));
                     }
-                    Some(Abort::Rejected { error, may_be_incomplete, violates_foreign_key }) => {
-                        (error, may_be_incomplete, violates_foreign_key)
+                    Some(Abort::Rejected { error, may_be_incomplete, cause }) => {
+                        (error, may_be_incomplete, cause)
                     }
                 };
             if boundary.is_none() {
                 let may_hold = may_be_incomplete && is_end && self.can_hold(rows);
                 // Waiting for the next record is cheaper than verifying whole tables.
-                let is_stuck = violates_foreign_key
+                let is_stuck = cause == Cause::ForeignKey
                     && first.transaction.is_some()
                     && (!may_hold || integrity::awaits_snapshot(rows, self.records));
-                if is_stuck && self.may_suspend().await? {
+                // If errors are tolerated, a violation is a dead letter instead.
+                let is_stuck = is_stuck && !self.tolerates_errors;
+                if (is_stuck || cause == Cause::DeleteAction) && self.may_suspend().await? {
                     if self.write_suspended(rows).await? {
                         continue;
                     }
-                } else if is_stuck
-                    && !self.tolerates_errors
-                    && self.options.dialect() == Dialect::Postgres
-                {
+                } else if is_stuck && self.options.dialect() == Dialect::Postgres {
                     error = integrity::suggest_grant(&error, self.options);
                 }
                 if may_hold {
@@ -399,6 +395,9 @@ impl Writer<'_> {
                 let (first, second) = rows.split_at(boundary.unwrap_or(rows.len() / 2));
                 pending.extend([second, first]);
                 continue;
+            }
+            if cause == Cause::DeleteAction {
+                error = integrity::suggest_for_move(&error, first, self.records, self.options);
             }
             if first.first_record != first.record {
                 self.state.failures.push((first.first_record, error.clone()));
@@ -426,10 +425,8 @@ impl Writer<'_> {
             && rows.iter().map(Row::bytes).sum::<usize>() <= MAX_BATCH_BYTES
     }
 
-    /// If errors are tolerated, a violation is a dead letter instead.
     async fn may_suspend(&mut self) -> Result<bool> {
-        let granted = within(TIMEOUT, self.permission.is_granted(self.client));
-        Ok(!self.tolerates_errors && granted.await?)
+        within(TIMEOUT, self.permission.is_granted(self.client)).await
     }
 
     /// Returns whether the rows are written. The user's triggers must not miss them.
@@ -447,7 +444,7 @@ impl Writer<'_> {
             self.progress.prepare(client, options, &self.problems.report).await?;
         }
         let groups = batch::group(rows);
-        let statements = plan(&groups, client);
+        let statements = plan(&groups, client, records, checks);
         let run = async |sql| client.execute(sql).await.map_err(Error::from);
         let tables = touched(rows);
         // Both sessions keep this order, and PostgreSQL's needs only one round trip for it.
@@ -470,7 +467,7 @@ impl Writer<'_> {
             Ok(_) if !is_valid => Err(Abort::Rejected {
                 error: Error::data("the rows violate a constraint"),
                 may_be_incomplete: true,
-                violates_foreign_key: true,
+                cause: Cause::ForeignKey,
             }),
             Ok(_) if !self.has_same_tables(&tables).await? => Err(Abort::TableChanged),
             Ok(counts) => check_identities(&statements, &counts, options)
@@ -579,7 +576,12 @@ fn touched(rows: &[Row]) -> Vec<Touched<'_>> {
 
 /// Deferrable constraints are checked at the commit, because one statement of the source becomes
 /// several.
-fn plan<'a>(groups: &'a [batch::Group<'a>], session: &Session) -> Vec<Statement<'a>> {
+fn plan<'a>(
+    groups: &'a [batch::Group<'a>],
+    session: &Session,
+    records: &[SinkRecord],
+    checks: Checks,
+) -> Vec<Statement<'a>> {
     let (mut statements, mut is_deferred, mut may_have_events) = (Vec::new(), false, false);
     for group in groups {
         let Row { table, shape, .. } = group.rows[0];
@@ -599,6 +601,9 @@ fn plan<'a>(groups: &'a [batch::Group<'a>], session: &Session) -> Vec<Statement<
             is_deferred = true;
         }
         may_have_events |= shape.order != Order::Free;
+        if checks == Checks::Database && integrity::is_move(group.rows[0], records) {
+            statements.push(statement::find_referenced(group, session.dialect()));
+        }
         statements.extend(statement::plan(group, session));
     }
     statements
@@ -659,20 +664,19 @@ fn rejection(Fault { error, cause }: Fault, rows: &[&Row]) -> Result<Abort> {
     tables.dedup_by_key(|table| table.id);
     let names: Vec<_> = tables.iter().map(|table| table.name.to_string()).collect();
     let error = error.context(format_args!("cannot write to table {}", names.join(", ")));
-    let violates_foreign_key = cause == Cause::ForeignKey;
     let may_be_incomplete = match cause {
         // It was dropped after it was described.
         Cause::MissingColumn => return Ok(Abort::TableChanged),
         Cause::MissingTable if tables.iter().all(|table| !table.dependencies.runs_code) => {
             return Ok(Abort::TableChanged);
         }
-        Cause::ForeignKey => true,
+        Cause::ForeignKey | Cause::DeleteAction => true,
         Cause::Conflict => tables.iter().any(|table| table.dependencies.has_deferrable),
         Cause::Unsupported => rows.iter().all(|row| row.shape.operation == Operation::Truncate),
         _ => false,
     };
     match error {
         Error::Retriable(_) => Err(error),
-        _ => Ok(Abort::Rejected { error, may_be_incomplete, violates_foreign_key }),
+        _ => Ok(Abort::Rejected { error, may_be_incomplete, cause }),
     }
 }

@@ -35,6 +35,17 @@ struct ForeignKey {
     on_update: String,
 }
 
+impl ForeignKey {
+    /// The condition that a row of the child refers to the row `t`.
+    fn referrer(&self) -> Result<String> {
+        let mut equal = Vec::new();
+        for (own, other) in &self.columns {
+            equal.push(format!("c.{} = t.{}", quote_identifier(own)?, quote_identifier(other)?));
+        }
+        Ok(format!("EXISTS (SELECT 1 FROM {} c WHERE {})", self.child, equal.join(" AND ")))
+    }
+}
+
 /// The server's foreign keys, and when they expire.
 #[derive(Default)]
 pub(in crate::sink) struct Catalog(Mutex<Option<(Arc<[ForeignKey]>, Instant)>>);
@@ -97,7 +108,7 @@ impl Catalog {
             let (is_child, is_parent) = (key.child == own, key.parent == own);
             if is_child || is_parent {
                 let referenced = key.columns.iter().map(|(_, column)| column.clone());
-                let referenced = is_parent.then(|| referenced.collect());
+                let referenced = is_parent.then_some((referenced.collect(), key.referrer()?));
                 dependencies.add_foreign_key(
                     &key.name,
                     [&key.on_delete, &key.on_update],

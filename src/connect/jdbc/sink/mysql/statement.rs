@@ -118,6 +118,12 @@ fn fitting(rows: &[&Row], session: &Session) -> usize {
     rows.iter().take(MAX_STATEMENT_ROWS).take_while(fits).count().max(1)
 }
 
+/// The query for the row that a delete removes, if it also meets `condition`.
+pub(in crate::sink) fn select_deleted(row: &Row, condition: &str) -> String {
+    let sql = Text { sql: Sql { table: &row.table, shape: &row.shape } };
+    format!("SELECT 1 FROM {} t WHERE {} AND ({condition})", row.table.name, sql.has_key(row))
+}
+
 /// Returns the statements' row counts, or the first error with its statement's index.
 pub(in crate::sink) async fn execute(
     session: &Session,
@@ -130,7 +136,8 @@ pub(in crate::sink) async fn execute(
             counts.push(0);
             continue;
         }
-        match run(&mut client, statement, session.max_packet_bytes).await {
+        let result = run(&mut client, statement, session.max_packet_bytes).await;
+        match result.and_then(|count| statement.check(count)) {
             Ok(count) => counts.push(count),
             Err(fault) => {
                 // A rollback does not restore the setting that a truncate has changed.
