@@ -19,6 +19,7 @@ mod plugin;
 mod record;
 mod report;
 mod state;
+pub mod text_mark;
 
 pub use adjustment::Adjustment;
 pub use capture::{CHANGED_OFFSETS, Capture, CaptureState, CapturedTable, Reading};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use indexmap::IndexSet;
 use ottla_connect_api::{
     Config, ConfigDef, Data, Error, Field, Key, KeyType, Record, Result, Schema, SchemaCache,
-    SchemaRef, Transform, Type, Value,
+    SchemaRef, Transform, Type, Value, text_mark,
 };
 
 use super::{Nulls, SYNTAX, Side, check_not_empty, keys, replace_null_key, row};
@@ -133,8 +133,9 @@ impl Transform for ValueToKey {
         let values = values.collect::<Result<Vec<_>>>()?;
         record.key = if let Some(schema) = &record.value.schema {
             let derived = self.schemas.get_or_try_insert(schema, || {
-                let fields = (self.fields.iter())
-                    .map(|(name, path)| Ok(Field::new(name.clone(), path.schema(schema)?)));
+                let fields = self.fields.iter().map(|(name, path)| {
+                    Ok(Field::new(name.clone(), text_mark::without_mark(path.schema(schema)?)))
+                });
                 Ok(Schema::new(Type::Struct(fields.collect::<Result<_>>()?)).into())
             })?;
             Data::new(derived.clone(), Value::Struct(values))

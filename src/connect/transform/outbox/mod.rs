@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ottla_connect_api::java_regex::JavaRegex;
 use ottla_connect_api::{
     Adjustment, Config, ConfigDef, Data, Error, Field, Header, Key, KeyType, Plugin, Record,
-    Report, Result, Route, Schema, SchemaRef, Transform, Type, Value, logical,
+    Report, Result, Route, Schema, SchemaRef, Transform, Type, Value, logical, text_mark,
 };
 
 pub(super) use self::expand::changed_defaults;
@@ -227,7 +227,8 @@ impl EventRouter {
             return Err(in_field(&columns.route)(error));
         };
         message.topic = self.topics.rewrite(&route).unwrap_or_else(|| route.clone());
-        message.key = event.data(&columns.key, KEY)?;
+        let (key_schema, key) = event.column(&columns.key, KEY)?;
+        message.key = Data::new(text_mark::without_mark(key_schema), key);
         let id = event.data(&columns.id, ID)?;
         message.headers.push(Header { name: self.id_header.clone(), data: id });
         if let Some(column) = &columns.timestamp {

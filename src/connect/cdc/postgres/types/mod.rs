@@ -9,7 +9,7 @@ mod text;
 use std::{collections::BTreeMap, slice};
 
 use indexmap::IndexSet;
-use ottla_connect_api::{Schema, Type, logical};
+use ottla_connect_api::{Schema, Type, logical, text_mark};
 
 pub(super) use crate::values::from_hex;
 pub(super) use codec::Codec;
@@ -22,8 +22,6 @@ use crate::values::{
 const MAX_NESTING: usize = 16;
 /// Built-in types have lower OIDs.
 pub(super) const FIRST_USER_OID: u32 = 16384;
-/// The parameter of a schema whose bytes are UTF-8 text. The JDBC sink reads it. A stored format.
-const TEXT_PARAMETER: &str = "__ottla.text";
 
 /// The config keys that select a type's representation.
 #[derive(Debug, Clone)]
@@ -210,10 +208,9 @@ fn resolve_nested(
 }
 
 /// The schema of a field in a record's value, which marks the bytes of an unknown type as text.
-/// A key has no mark, because another schema would change its bytes, and so its partition.
 pub(super) fn with_text_mark(codec: &Codec, schema: &Schema) -> Schema {
     match (codec, &schema.kind) {
-        (Codec::Unknown(_), Type::Bytes) => schema.clone().with_parameter(TEXT_PARAMETER, "true"),
+        (Codec::Unknown(_), Type::Bytes) => text_mark::with_mark(schema),
         (Codec::Array(codec), Type::Array(element)) => {
             Schema { kind: Type::Array(with_text_mark(codec, element).into()), ..schema.clone() }
         }

@@ -4,6 +4,7 @@
 //! its key. Invariant: bytes without the mark are written only to a column that stores bytes,
 //! unless the config accepts their hexadecimal form outside the key.
 
+pub(in crate::sink) use ottla_connect_api::text_mark::{is_text, with_mark};
 use ottla_connect_api::{Schema, Type};
 
 use super::{Logical, logical};
@@ -11,9 +12,6 @@ use crate::{
     session::Dialect,
     sink::{change::Cell, mysql, table::Column},
 };
-
-/// The PostgreSQL capture writes it. A stored format.
-const TEXT_PARAMETER: &str = "__ottla.text";
 
 pub(in crate::sink) const UNMARKED: &str = "the schema does not state whether the field's bytes \
     are binary data or text; use a binary column, or for a type such as a composite, take a new \
@@ -27,23 +25,10 @@ fn element(schema: &Schema) -> &Schema {
     }
 }
 
-/// Whether the value or its elements are the bytes of a text.
-pub(in crate::sink) fn is_text(schema: &Schema) -> bool {
-    let schema = element(schema);
-    schema.kind == Type::Bytes && schema.parameters.contains_key(TEXT_PARAMETER)
-}
-
 /// Whether the value or its elements are bytes that may be binary data or text.
 pub(in crate::sink) fn is_unmarked(schema: &Schema) -> bool {
     let schema = element(schema);
     schema.kind == Type::Bytes && matches!(logical(schema), Logical::None) && !is_text(schema)
-}
-
-pub(in crate::sink) fn with_mark(schema: &Schema) -> Schema {
-    match &schema.kind {
-        Type::Array(inner) => Schema::new(Type::Array(with_mark(inner).into())),
-        _ => schema.clone().with_parameter(TEXT_PARAMETER, "true"),
-    }
 }
 
 /// Whether `column` has the type that the sink would give this field if it had no mark.
