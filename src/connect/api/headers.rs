@@ -5,6 +5,8 @@ pub use ottla_data::capture::{SEND_UNCHANGED, SNAPSHOT_PENDING_HEADER, TRUNCATE_
 
 use super::{Data, Header, Schema, Type};
 
+/// On a delete from a partitioned table, which may be the first half of a move to another partition.
+const PARTITIONED_HEADER: &str = "__ottla.partitioned";
 /// Keeps a header converter from reading the text as a number or an array.
 const TEXT_PREFIX: &str = "text=";
 
@@ -26,6 +28,14 @@ pub fn merged() -> Header {
 
 pub fn is_merged(header: &Header) -> bool {
     &*header.name == MERGED_HEADER
+}
+
+pub fn partitioned() -> Header {
+    header(PARTITIONED_HEADER, "true")
+}
+
+pub fn is_partitioned(header: &Header) -> bool {
+    &*header.name == PARTITIONED_HEADER
 }
 
 pub fn unchanged(field: &str) -> Header {

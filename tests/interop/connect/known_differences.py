@@ -18,7 +18,8 @@ def comparable_event(event: Json) -> Json:
     """Masks what depends on when and by which release an event was captured."""
     event = json.loads(json.dumps(event))
     # Only Ottla names the unchanged TOAST values in headers.
-    headers = [header for header in event["headers"] if not header[0].startswith("__ottla.unchanged.")]
+    own = ("__ottla.unchanged.", "__ottla.partitioned")
+    headers = [header for header in event["headers"] if not header[0].startswith(own)]
     event["headers"] = [[name, "ID" if name.endswith(".runId") else value] for name, value in headers]
     payload = event["value"] and event["value"]["payload"]
     if payload and "source" in payload:

@@ -163,6 +163,7 @@ pub(super) async fn describe(
         name: table.name.clone(),
         key,
         is_key_nullable,
+        is_partitioned: false,
         types: types(connection, &columns).await?,
         columns,
         family,
@@ -209,11 +210,14 @@ pub(super) async fn describe_relation(
         identity.sort_by_key(|name| key.iter().position(|other| other == name));
         key = identity;
     }
+    let sql =
+        format!("SELECT oid FROM pg_class WHERE oid = {oid} AND (relkind = 'p' OR relispartition)");
     Ok(Description {
         schema: relation.schema.clone(),
         name: relation.name.clone(),
         key,
         is_key_nullable,
+        is_partitioned: !connection.query::<1>(&sql).await?.is_empty(),
         types: types(connection, &columns).await?,
         columns,
         family,

@@ -133,8 +133,16 @@ mod tests {
         };
         let (schema, name, types, family) = Default::default();
         let (columns, key) = (vec![column("k"), column("v")], vec!["k".into()]);
-        let description =
-            Description { schema, name, columns, key, is_key_nullable: false, types, family };
+        let description = Description {
+            schema,
+            name,
+            columns,
+            key,
+            is_key_nullable: false,
+            is_partitioned: false,
+            types,
+            family,
+        };
         Table::new(description, &settings::for_tests()).unwrap()
     }
 

@@ -285,6 +285,9 @@ impl Emitter {
             && !self.transaction.is_snapshot
             && self.settings.snapshot_tables.accepts(&table.id);
         event.own.extend(is_pending.then(headers::snapshot_pending));
+        // The WAL has a move between partitions as a plain delete and insert.
+        let may_be_move = event.op == Op::Delete && table.description.is_partitioned;
+        event.own.extend(may_be_move.then(headers::partitioned));
         self.output.push(&table.id, &table.topic, &table.envelope, event, source, block);
     }
 

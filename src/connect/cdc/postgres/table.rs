@@ -41,6 +41,8 @@ pub(super) struct Description {
     pub key: Vec<String>,
     /// Whether the key's index lets several rows have a null.
     pub is_key_nullable: bool,
+    /// Whether an update can move a row to another partition. A snapshot does not set it.
+    pub is_partitioned: bool,
     pub types: PgTypes,
     pub family: Family,
 }

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use ottla_connect_api::{Error, Report, Result, SinkRecord};
+use ottla_connect_api::{Error, Report, Result, SinkRecord, headers};
 use ottla_connect_database::postgres::{Client, classify};
 use tokio_postgres::types::Type;
 
@@ -107,7 +107,8 @@ pub(super) fn is_move(row: &Row, records: &[SinkRecord]) -> bool {
     let found = &row.table.dependencies;
     let is_moved = |delete: usize| {
         change::starts_key_change(&records[delete].record)
-            || found.is_partition && change::may_change_partition(records, delete)
+            || is_partitioned(&row.table, &records[delete])
+                && change::may_change_partition(records, delete)
     };
     found.has_delete_action
         && match row.shape.operation {
@@ -117,13 +118,18 @@ pub(super) fn is_move(row: &Row, records: &[SinkRecord]) -> bool {
         }
 }
 
+/// Debezium does not mark the deletes of a partitioned table, so the copy's layout counts too.
+fn is_partitioned(table: &Table, delete: &SinkRecord) -> bool {
+    table.dependencies.is_partition || delete.record.headers.iter().any(headers::is_partitioned)
+}
+
 /// The position of the last delete in `rows`, if only a record that is still to come can show
 /// whether it is a move to another partition.
 pub(super) fn undecided_delete(rows: &[Row], records: &[SinkRecord]) -> Option<usize> {
     let Row { table, record, .. } = rows.last().filter(|row| row.transaction.is_some())?;
     let delete = change::delete_event(records, *record)?;
-    let is_undecided = table.dependencies.is_partition
-        && table.dependencies.has_delete_action
+    let is_undecided = table.dependencies.has_delete_action
+        && is_partitioned(table, &records[delete])
         && change::after_delete(records, delete).is_none();
     is_undecided.then(|| rows.partition_point(|row| row.record < delete))
 }

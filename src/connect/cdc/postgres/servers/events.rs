@@ -212,3 +212,20 @@ async fn a_value_that_does_not_convert_is_not_lost() {
     assert_eq!(summary(&db.run().await), ["t c null {v:null}"]);
     db.finish().await;
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn only_a_delete_from_a_partitioned_table_is_marked_as_a_possible_move() {
+    let sql = "CREATE TABLE t (id int PRIMARY KEY) PARTITION BY LIST (id);
+        CREATE TABLE one PARTITION OF t FOR VALUES IN (1); CREATE TABLE rest PARTITION OF t DEFAULT;
+        CREATE TABLE u (id int PRIMARY KEY); INSERT INTO t VALUES (1); INSERT INTO u VALUES (1)";
+    for via_root in ["true", "false"] {
+        let keys = [("publish.via.partition.root", via_root), ("tombstones.on.delete", "false")];
+        let mut db = Fixture::new(sql, &keys).await;
+        db.run().await;
+        db.sql("UPDATE t SET id = 2; DELETE FROM u").await;
+        let records = db.run().await;
+        let marks = records.iter().map(|it| it.headers.iter().any(headers::is_partitioned));
+        assert_eq!(Vec::from_iter(marks), [true, false, false], "{:?}", summary(&records));
+    }
+}

@@ -27,7 +27,7 @@ fn before_snapshot(record: Record) -> Record {
 }
 
 /// Each table in which no update can give the row 1 the key 5, with those events and the remedy.
-fn moves() -> [(&'static str, Vec<Record>, &'static str); 4] {
+fn moves() -> [(&'static str, Vec<Record>, &'static str); 5] {
     const IDENTITY: &str = "CREATE TABLE t (id int PRIMARY KEY GENERATED ALWAYS AS IDENTITY);";
     const WIDER: &str = "CREATE TABLE t (id int PRIMARY KEY GENERATED ALWAYS AS IDENTITY, n int);";
     const PARTITIONED: &str = "
@@ -38,11 +38,14 @@ fn moves() -> [(&'static str, Vec<Record>, &'static str); 4] {
     const ROLE: &str = "SET session_replication_role = replica";
     let moved =
         |from, to| vec![change(1, from, "d", 1, &[]), tombstone(1), change(1, to, "c", 5, &[])];
+    let mut marked = moved("t", "t");
+    marked[0].headers.push(headers::partitioned());
     [
         (IDENTITY, key_change("t", 1, 5, &[]).into(), BY_DEFAULT),
         (WIDER, key_change("t", 1, 5, &[]).into(), BY_DEFAULT),
         (PARTITIONED, moved("t", "t"), ROLE),
         (PARTITIONED, moved("one", "rest"), ROLE),
+        ("CREATE TABLE t (id int PRIMARY KEY);", marked, ROLE),
     ]
 }
 
