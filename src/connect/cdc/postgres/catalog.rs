@@ -397,6 +397,7 @@ pub(super) async fn publications(
 
 async fn types(connection: &mut Connection, columns: &[Column]) -> Result<PgTypes> {
     let oids: Vec<_> = columns.iter().map(|column| column.attribute.type_oid.to_string()).collect();
+    // The link from a type's array is written once, with the type. GRANT rewrites the type's own row.
     let sql = format!(
         "SELECT t.oid, typname, typtype, typinput = 'array_in'::regproc AND typdelim = ','
                     AND typname NOT IN ('int2vector', 'oidvector'),
@@ -404,7 +405,9 @@ async fn types(connection: &mut Connection, columns: &[Column]) -> Result<PgType
                 (SELECT json_agg(enumlabel ORDER BY enumsortorder) FROM pg_enum
                  WHERE enumtypid = t.oid),
                 (SELECT json_agg(json_build_array(enumlabel, e.xmin::text::int8) ORDER BY e.oid)
-                 FROM pg_enum e WHERE enumtypid = t.oid AND NOT e.xmin = t.xmin AND age(e.xmin) >= 0),
+                 FROM pg_enum e WHERE enumtypid = t.oid AND age(e.xmin) >= 0 AND NOT EXISTS (
+                     SELECT FROM pg_depend d WHERE classid = 'pg_type'::regclass
+                        AND objid = t.typarray AND deptype = 'i' AND d.xmin = e.xmin)),
                 to_json(({TYPE_PARTS})::int8[])
          FROM pg_type t WHERE t.oid = ANY (ARRAY(
              SELECT id FROM unnest('{{{}}}'::oid[]) own (atttypid),

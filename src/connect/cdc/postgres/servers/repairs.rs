@@ -130,15 +130,19 @@ async fn a_label_that_is_added_and_renamed_between_two_checks_is_a_gap_inside_an
 #[ignore = "needs PostgreSQL"]
 async fn a_label_whose_name_is_used_again_is_a_gap_but_later_labels_are_none() {
     const TABLE: &str = "CREATE TYPE e AS ENUM ('a'); CREATE TABLE t (id int PRIMARY KEY, v e)";
-    for (later, repairs) in [
-        ("ALTER TYPE e ADD VALUE 'x'; ALTER TYPE e ADD VALUE 'y'", 0),
-        ("ALTER TYPE e RENAME VALUE 'new' TO 'old'; ALTER TYPE e ADD VALUE 'new'", 1),
+    const INSERT: &str = "INSERT INTO t VALUES (1, 'new')";
+    const REUSE: &str = "ALTER TYPE e RENAME VALUE 'new' TO 'old'; ALTER TYPE e ADD VALUE 'new'";
+    for (first, later, repairs) in [
+        (INSERT, "ALTER TYPE e ADD VALUE 'x'; ALTER TYPE e ADD VALUE 'y'", 0),
+        (INSERT, REUSE, 1),
+        (INSERT, &*format!("{REUSE}; GRANT USAGE ON TYPE e TO public"), 1),
+        ("", &*format!("{INSERT}; {REUSE}"), 1),
     ] {
         let mut db = Fixture::new(TABLE, &EXACT).await;
         let mut records = db.run().await;
         for sql in [
             "ALTER TYPE e ADD VALUE 'new'",
-            "INSERT INTO t VALUES (1, 'new')",
+            first,
             later,
             "INSERT INTO t VALUES (2, enum_last(NULL::e))",
         ] {

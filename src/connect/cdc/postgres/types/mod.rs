@@ -109,7 +109,8 @@ impl PgTypes {
     ///
     /// One later ID proves nothing, because a transaction can use a label that was added while it ran.
     pub(super) fn forget_labels_after(&mut self, xid: u32) {
-        let is_later = |writer: u32| writer.wrapping_sub(xid).cast_signed() > 0;
+        // The transaction itself may have renamed a label after it wrote the row.
+        let is_later = |writer: u32| writer.wrapping_sub(xid).cast_signed() >= 0;
         for (oid, altered) in &self.altered_labels {
             let Some(PgType::Enum(labels)) = self.by_oid.get_mut(oid) else { continue };
             let may_be_reused = altered.iter().filter(|(_, writer)| is_later(*writer)).count() > 1;
