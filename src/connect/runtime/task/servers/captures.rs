@@ -107,7 +107,8 @@ async fn the_offsets_of_a_held_table_are_reset_only_after_a_resync() {
 #[tokio::test]
 #[ignore = "needs a cluster and PostgreSQL"]
 async fn a_truncate_is_marked_only_if_its_topic_merges_tables() {
-    for (target, rows, is_merged) in [("all", 3, true), ("$2.copy", 1, false)] {
+    // A topic of its own also receives a repair, because it has two partitions.
+    for (target, rows, after, marked) in [("all", 3, [0, 4, 0], 1), ("$2.copy", 1, [2, 2, 2], 0)] {
         let (it, db, task) = start_capture(&format!(
             "transforms=r transforms.r.type=RegexRouter transforms.r.regex=(.*)[.]([tu]) \
              transforms.r.replacement=$1.{target}"
@@ -116,18 +117,10 @@ async fn a_truncate_is_marked_only_if_its_topic_merges_tables() {
         let table = target.replace("$2", "u");
         it.until_counts(&table, [0, rows, 0]).await;
         db.batch_execute("TRUNCATE u").await.unwrap();
-        let deadline = Instant::now() + TIMEOUT;
-        let truncate = loop {
-            let records = it.records(&format!(".public.{table}")).await;
-            if let Some(found) =
-                records.into_iter().find(|it| it.key.is_none() && it.value.is_some())
-            {
-                break found;
-            }
-            assert!(Instant::now() < deadline, "{:?}", it.probe.state.lock().statuses);
-            sleep(Duration::from_millis(50)).await;
-        };
-        assert_eq!(truncate.headers.iter().any(|it| &*it.name == MERGED_HEADER), is_merged);
+        it.until_counts(&table, after).await;
+        let records = it.records(&format!(".public.{table}")).await;
+        let headers = records.iter().flat_map(|record| &record.headers);
+        assert_eq!(headers.filter(|it| &*it.name == MERGED_HEADER).count(), marked);
         task.stop(TIMEOUT).await;
         drop_slot(&it, &db).await;
     }
