@@ -162,7 +162,12 @@ impl Table {
                 omitted.push(column_id(index));
                 continue;
             };
-            let schema = types::with_text_mark(&conversion.codec, &field.schema);
+            let mut schema = types::with_text_mark(&conversion.codec, &field.schema);
+            // Not in the key, whose bytes would change with its schema.
+            if !schema.optional && schema.default.is_none() {
+                let expression = columns[index].default.as_deref();
+                schema.default = expression.and_then(|it| conversion.codec.literal_default(it));
+            }
             value_fields.push(Field::new(field.name, schema));
             value.push(conversion);
         }

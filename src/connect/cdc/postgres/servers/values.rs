@@ -233,6 +233,31 @@ async fn the_text_of_an_unknown_type_is_marked_except_in_the_key() {
     db.stop(task).await;
 }
 
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_required_field_has_its_literal_default_except_in_the_key() {
+    let sql =
+        "CREATE TABLE t (k bytea PRIMARY KEY DEFAULT '\\x00ff', l pg_lsn NOT NULL DEFAULT '0/7',
+            a int[] NOT NULL DEFAULT '{1,2}', e text[] NOT NULL DEFAULT '{}',
+            n numeric NOT NULL DEFAULT 1.5, z timetz NOT NULL DEFAULT '12:00+02',
+            o int[] DEFAULT '{1}', f int[] NOT NULL DEFAULT array_fill(1, '{2}'));
+        INSERT INTO t DEFAULT VALUES";
+    let mut db = Fixture::new(sql, &[]).await;
+    let record = db.run().await.remove(0);
+    assert_eq!(record.key.schema.as_ref().unwrap().field("k").unwrap().1.default, None);
+    let (row, values) = record.value.value.field(record.value.schema.as_deref(), "after").unwrap();
+    for (name, has_default) in "klaezonf".chars().map(|name| (name, !"onf".contains(name))) {
+        let (schema, value) = values.field(row.map(|row| &**row), &name.to_string()).unwrap();
+        assert_eq!(schema.unwrap().default.as_ref(), has_default.then_some(value), "{name}");
+    }
+    for (class, schema) in schemas_after_conversion(&record.value).await {
+        let fields = schema.field("after").unwrap().1.fields();
+        let defaults = fields.iter().filter(|field| field.schema.default.is_some()).count();
+        assert!(class != "AvroConverter" || defaults == 5, "{fields:?}");
+    }
+    db.finish().await;
+}
+
 const NUMBERS: &str = "CREATE TABLE t (id int PRIMARY KEY, v numeric(2) NOT NULL);
     ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1, 'NaN'), (2, 2), (3, 'NaN');";
 

@@ -270,6 +270,27 @@ impl Codec {
         }
     }
 
+    /// The literal default of a type for which [`Self::default_value`] has none, if every converter
+    /// can write it.
+    ///
+    /// Differs from Debezium: without it, a registry rejects the schema with such a new required field.
+    pub(crate) fn literal_default(&self, expression: &str) -> Option<Value> {
+        // PostgreSQL puts any other expression that starts with a literal in parentheses.
+        let is_literal = expression.starts_with('\'') && !matches!(self, Self::Money(..));
+        let text = first_literal(expression).filter(|_| is_literal)?;
+        let is_plain = |value: &Value| {
+            value.as_i64().is_some()
+                || matches!(value, Value::Boolean(_) | Value::Bytes(_) | Value::String(_))
+        };
+        let exact = self.decode(&text).filter(|_| self.loss(&text).is_none());
+        exact.filter(|value| match value {
+            Value::Array(elements) => elements.iter().all(is_plain),
+            Value::Map(entries) => entries.is_empty(),
+            // Kafka's `JsonConverter` rejects a schema in which a struct has a default.
+            value => is_plain(value),
+        })
+    }
+
     /// The schema's default for a column's default expression. A function yields the type's zero.
     pub(crate) fn default_value(&self, expression: &str) -> Option<Value> {
         let is_call =
