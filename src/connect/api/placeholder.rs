@@ -59,7 +59,7 @@ impl Placeholder {
     }
 
     pub fn matches(&self, value: &Value) -> bool {
-        self.all().any(|it| it.equals(value))
+        self.equals(value) || self.other.as_ref().is_some_and(|other| other.equals(value))
     }
 
     fn all(&self) -> impl Iterator<Item = &Self> {

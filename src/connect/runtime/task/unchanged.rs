@@ -7,7 +7,7 @@
 use std::sync::LazyLock;
 
 use ottla_connect_api::{
-    Lossy, LossyModes, OnUnchanged, Record, Result, field_values,
+    Data, Lossy, LossyModes, OnUnchanged, Record, Result, Value, field_values,
     headers::{SEND_UNCHANGED, missing_field},
     placeholder::Placeholder,
 };
@@ -32,20 +32,27 @@ fn stored_stand_in(Record { headers, value, .. }: &Record, sink: OnUnchanged) ->
         OnUnchanged::ResolvesRows => {
             missing.find(|name| value.value.field(value.schema.as_deref(), name).is_none())
         }
-        OnUnchanged::Stores => missing.next().or_else(|| {
-            let found = field_values(value).find(|(_, field)| match value.schema {
-                Some(_) => PLACEHOLDER.matches(field),
-                None => PLACEHOLDER.matches_untyped(field),
-            });
-            found.map(|(name, _)| name)
-        }),
+        OnUnchanged::Stores => missing.next().or_else(|| field_with_placeholder(value)),
     }
+}
+
+/// Runs for every record, so it reads the names of a struct's fields only after a match.
+fn field_with_placeholder(row: &Data) -> Option<&str> {
+    let placeholder = &*PLACEHOLDER;
+    let Some(schema) = &row.schema else {
+        return field_values(row).find(|(_, it)| placeholder.matches_untyped(it)).map(|it| it.0);
+    };
+    let Value::Struct(values) = &row.value else {
+        return field_values(row).find(|(_, it)| placeholder.matches(it)).map(|it| it.0);
+    };
+    let index = values.iter().position(|value| placeholder.matches(value))?;
+    Some(&schema.fields().get(index)?.name)
 }
 
 #[cfg(test)]
 mod tests {
     use ottla_connect_api::{
-        Data, Error,
+        Error,
         headers::{missing, unchanged},
     };
     use ottla_data::converter::json;
