@@ -60,15 +60,10 @@ pub(super) fn substitute(mut table: String, source: Option<&Source<'_>>) -> Resu
     Ok(table)
 }
 
-/// Whether a record of `topic` belongs to the source table `table`. Without a `source`, only the
-/// topic's name shows that a transform has not merged several tables.
-pub(super) fn belongs_to(source: Option<&Source<'_>>, topic: &str, table: &str) -> bool {
-    if let Some(source) = source {
-        return source.name() == table;
-    }
-    let is_illegal = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
-    let prefix = topic.strip_suffix(&table.replace(is_illegal, "_"));
-    prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
+/// Whether a record belongs to the source table `table`, whose markers are in its topic. Only a topic
+/// with exactly the rows of one table gets markers, so a record without a `source` does.
+pub(super) fn belongs_to(source: Option<&Source<'_>>, table: &str) -> bool {
+    source.is_none_or(|source| source.name() == table)
 }
 
 /// The advice to repair a table. The records do not name their connector.

@@ -186,7 +186,7 @@ impl Writers {
         let quoted = table.to_string();
         let (own, foreign): (Vec<_>, Vec<_>) =
             self.0.iter().filter(|(_, writer)| writer.table == quoted).partition(|(_, writer)| {
-                writer.topic == topic && source::belongs_to(writer.source.as_ref(), topic, source)
+                writer.topic == topic && source::belongs_to(writer.source.as_ref(), source)
             });
         if let Some((_, other)) = foreign.first() {
             let name =

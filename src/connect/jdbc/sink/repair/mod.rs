@@ -144,17 +144,19 @@ impl Repairs {
     /// Where a record is written, and for which source table unless that is its copy.
     pub(super) fn route(&self, consumed: &SinkRecord, options: &Options) -> (Route, &str) {
         let SinkRecord { origin: Origin { partition, offset }, record } = consumed;
-        let is_part_of = |stored: &Stored| {
-            let source = Source::of(record);
-            let table = |topic| options.table_for(topic, source.as_ref()).ok();
-            source::belongs_to(source.as_ref(), &partition.topic, &stored.source)
-                && table(&record.topic).is_some_and(|own| table(&stored.routed) == Some(own))
-        };
-        for stored in self.by_topic.get(&partition.topic).into_iter().flat_map(BTreeMap::values) {
-            let route = stored.repair.route(partition.partition, *offset);
-            if route != Route::Copy && is_part_of(stored) {
-                return (route, &stored.source);
-            }
+        let Some(of_topic) = self.by_topic.get(&partition.topic) else { return (Route::Copy, "") };
+        let source = Source::of(record);
+        // A renamed table leaves the repair of its former name, which may be unfinished.
+        let latest = (of_topic.values())
+            .filter(|stored| source::belongs_to(source.as_ref(), &stored.source))
+            .max_by_key(|stored| stored.repair.last_begin(partition.partition));
+        let Some(stored) = latest else { return (Route::Copy, "") };
+        let route = stored.repair.route(partition.partition, *offset);
+        let table = |topic| options.table_for(topic, source.as_ref()).ok();
+        if route != Route::Copy
+            && table(&record.topic).is_some_and(|own| table(&stored.routed) == Some(own))
+        {
+            return (route, &stored.source);
         }
         (Route::Copy, "")
     }
@@ -356,6 +358,8 @@ async fn apply(
         ((partition.partition, *offset), Scratch::new(stored, &to.progress, &to.options)?);
     let effect = match marker.phase {
         Phase::Begin => {
+            // A user may have deleted the note of a writer whose rows still bypass the staging table.
+            to.writers.close(std::slice::from_ref(partition));
             let position = to.problems.history.position(partition, offset + 1);
             stored.repair.handle_begin(marker, at, progress::encode_position(position))
         }

@@ -548,3 +548,32 @@ async fn a_binary_column_keeps_its_type_when_its_field_is_marked_as_text() {
         assert!(["bytea", "longblob"].contains(&&*db.sql(&kind).await[0]));
     }
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn flat_records_are_repaired_whatever_their_topic_is_called() {
+    let db = Fixture::new("").await;
+    let mut owner = Owner::with_keys(&db, "collection.name.format=${topic}", 0, 0).await;
+    // The table's former name has an unfinished repair.
+    owner.put([named(1, "lost"), named(2, "old"), marker_of("public.former", 1, Begin, 1)]).await;
+    for id in [2, 3] {
+        let rows = [named(2, "new"), named(3, "deleted"), tombstone(3)];
+        owner.put(repair_of("public.orders", id, rows)).await;
+        assert_eq!(db.sql(ROWS).await, ["2|new"]);
+        assert!(!owner.problems().contains("public.orders"), "{}", owner.problems());
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_repair_keeps_the_rows_that_bypass_it_after_their_note_is_deleted() {
+    let db = Fixture::new("").await;
+    let mut owner = Owner::with_keys(&db, "collection.name.format=${topic}", 0, 0).await;
+    for id in [1, 2] {
+        owner.put(repair_of("other", id, [upsert(1, "kept")])).await;
+        assert_eq!(db.sql(ROWS).await, ["1|kept"]);
+        let problem = owner.problems();
+        let (_, advice) = problem.split_once("obsolete, run ").unwrap();
+        db.sql(advice.split_once(", and then").unwrap().0).await;
+    }
+}
