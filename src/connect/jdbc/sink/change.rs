@@ -4,7 +4,9 @@ use std::{borrow::Cow, sync::LazyLock};
 
 use ottla_connect_api::{
     Data, Error, Origin, Record, Result, Schema, SinkRecord, Type, Value,
-    headers::{SNAPSHOT_PENDING_HEADER, exact_value, is_merged, unavailable_field},
+    headers::{
+        SNAPSHOT_PENDING_HEADER, TRUNCATE_HEADER, exact_value, is_merged, unavailable_field,
+    },
 };
 
 use super::{
@@ -131,6 +133,11 @@ impl<'a> Change<'a> {
         let mut table = options.table_name(&record.topic);
         let value = Row::new(record.value.schema.as_deref(), &record.value.value);
         let envelope = value.filter(|row| is_debezium && row.is_envelope());
+        // A sink that needs no key stores it as a row.
+        let is_flat_truncate =
+            matches!(options.key_mode, KeyMode::RecordKey | KeyMode::RecordValue)
+                && record.key.value.is_null()
+                && record.headers.iter().any(|header| &*header.name == TRUNCATE_HEADER);
         let (operation, row) = match (envelope, value) {
             (Some(envelope), _) => match (envelope.text("op"), envelope.child("after")) {
                 (Some("d"), _) => (Operation::Delete, None),
@@ -139,7 +146,12 @@ impl<'a> Change<'a> {
                 _ => return Err(Error::data("the change event has an unknown op, or no 'after'")),
             },
             (_, Some(row)) if is_debezium && row.is_message() => return Ok(Err("logical_message")),
-            (None, Some(row)) if row.is_envelope() && row.text("op") == Some("t") => {
+            _ if is_flat_truncate && (is_debezium || options.truncates == Some(true)) => {
+                (Operation::Truncate, None)
+            }
+            (None, Some(row))
+                if is_flat_truncate || row.is_envelope() && row.text("op") == Some("t") =>
+            {
                 return Err(Error::data(
                     "the source table was truncated, which only the class \
                      io.debezium.connector.jdbc.JdbcSinkConnector can apply",

@@ -337,3 +337,20 @@ async fn a_delete_that_a_policy_may_hide_is_reported() {
     assert_eq!(counts(&task), ["missing_row=1"]);
     assert_contains(problems(&task), "row-level security");
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_flattened_truncate_empties_only_a_copy_that_has_its_topic_alone() {
+    use ottla_connect_api::headers::{merged, truncate};
+
+    let flat = |headers| Record { key: Data::default(), headers, ..named(0, "") };
+    let by_topic = format!("{REPLICA} | collection.name.format=${{topic}}");
+    for (sink, keys) in [(&CONFLUENT, UPSERT), (&DEBEZIUM, &*by_topic)] {
+        let db = Fixture::new("CREATE TABLE t (id int PRIMARY KEY, name text)").await;
+        let mut task = start(&db, sink, keys).await;
+        put(&mut task, [named(1, "a"), flat(vec![truncate()]), named(2, "b")]).await;
+        let error = rejection(&mut task, flat(vec![truncate(), merged()])).await;
+        assert_contains(error, "the source table was truncated");
+        assert_eq!(db.sql("TABLE t").await, ["2|b"]);
+    }
+}
