@@ -529,6 +529,9 @@ impl SinkTask for ListWriter {
                 "reject" => {
                     rejected.push(Rejected { origin, error: Error::data("no such column") });
                 }
+                "truncate" if record.headers.iter().any(headers::is_merged) => {
+                    self.probe.state.lock().stored.push("merged".to_owned());
+                }
                 "lose" => {
                     self.probe
                         .state

@@ -187,7 +187,15 @@ fn record(value: &str) -> Record {
     if let Some(marker) = testing::marker(value) {
         return marker.to_produced(timestamp_ms);
     }
-    Record { value: Some(value.to_owned().into()), timestamp_ms, ..Record::default() }
+    let flag = |name: &str| ottla_client::Header { name: name.into(), value: Some("true".into()) };
+    if value == "notice" {
+        let mut notice = record("end:1");
+        notice.headers.push(flag(ottla_data::capture::MERGED_HEADER));
+        return notice;
+    }
+    let headers =
+        Vec::from_iter((value == "truncate").then(|| flag(ottla_data::capture::TRUNCATE_HEADER)));
+    Record { value: Some(value.to_owned().into()), headers, timestamp_ms, ..Record::default() }
 }
 
 #[tokio::test]

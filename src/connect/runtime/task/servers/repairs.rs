@@ -185,3 +185,14 @@ async fn a_complete_repair_resolves_only_the_earlier_losses_of_its_topic() {
         assert!(losses.contains("of @2-0"), "{values}: {losses}");
     }
 }
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn a_notice_names_its_query_and_limits_the_truncate_after_it() {
+    let it = Fixture::sink("repairs=replaces", "truncate notice truncate").await;
+    let _task = it.start_stored();
+    it.until_committed(&[3]).await;
+    assert_eq!(it.stored(), "truncate merged");
+    let problem = it.losses();
+    assert!(problem.contains("SQL query") && problem.contains("capture's own topic"), "{problem}");
+}

@@ -10,6 +10,7 @@ use ottla_connect_api::{
     Error, History, Lossy, LossyModes, Mark, Marker, Origin, Part, Rejected, Result, Route,
     SinkConnector, SinkRecord, SinkTask,
 };
+use ottla_data::capture::MERGED_HEADER;
 use ottla_service::topic_log::client_error;
 use tokio::sync::mpsc;
 
@@ -143,6 +144,12 @@ impl Delivery {
             Ok(())
         };
         let converted = match (marker, checked) {
+            (Some(marker), _) if consumed.headers.iter().any(|it| *it.name == *MERGED_HEADER) => {
+                self.repairs.receive_notice(&origin, &marker);
+                // The next record depends on the stored problem.
+                self.run.store_losses().await?;
+                Ok(None)
+            }
             (Some(marker), _) => {
                 let route = self.pipeline.route_markers(&partition.topic, topics.keys());
                 let record = self.repairs.receive(&origin, &marker, route);
@@ -155,7 +162,8 @@ impl Delivery {
             }
         };
         match converted {
-            Ok(Some(record)) => {
+            Ok(Some(mut record)) => {
+                self.repairs.mark_if_partial(partition, &mut record);
                 if self.dead_letters.is_some() {
                     self.staged.originals.insert(origin.clone(), consumed);
                 }

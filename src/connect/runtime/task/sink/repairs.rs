@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_client::Partition;
-use ottla_connect_api::{Marker, OnRepair, Origin, Phase, Record, Report, Route};
+use ottla_connect_api::{Marker, OnRepair, Origin, Phase, Record, Report, Route, headers};
 
 use super::{gaps, progress::Progress};
 
@@ -77,6 +77,30 @@ impl Repairs {
         None
     }
 
+    /// Reports a SQL query's notice that it could not pass a `TRUNCATE` or a repair on.
+    pub(super) fn receive_notice(&self, Origin { partition, offset }: &Origin, notice: &Marker) {
+        if self.on_repair == OnRepair::Appends {
+            return;
+        }
+        let problem = format!(
+            "the copy of topic '{}' may keep rows that {} has lost, because the SQL query that \
+             writes the topic could not pass a TRUNCATE or a repair on, at offset {offset} of \
+             partition {}. A resync cannot remove them. Give the sink the capture's own topic, and a \
+             new table",
+            partition.topic, notice.table, partition.partition,
+        );
+        self.report.set_past_problem(&notice_key(partition), problem);
+    }
+
+    /// After a notice, the query's result for a truncate must not empty the whole table.
+    pub(super) fn mark_if_partial(&self, partition: &Partition, record: &mut Record) {
+        if record.headers.iter().any(|header| &*header.name == headers::TRUNCATE_HEADER)
+            && self.report.has_past_problem(&notice_key(partition))
+        {
+            record.headers.push(headers::merged());
+        }
+    }
+
     fn pass(&mut self, Origin { partition, offset }: &Origin, marker: &Marker) {
         if marker.phase == Phase::Begin {
             gaps::resolve_deleted(&self.report, &partition.topic);
@@ -97,6 +121,7 @@ impl Repairs {
                 self.is_commit_due = true;
                 self.report.resolve_past_problem(&incomplete_key(partition));
                 self.report.resolve_past_problem(&stale_key(partition));
+                self.report.resolve_past_problem(&notice_key(partition));
             }
             _ => {}
         }
@@ -149,6 +174,10 @@ impl Repairs {
 
 fn stale_key(partition: &Partition) -> String {
     format!("stale rows {}", partition.topic)
+}
+
+fn notice_key(partition: &Partition) -> String {
+    format!("query notice {}", partition.topic)
 }
 
 fn report_missing(report: &Report, Origin { partition, offset }: &Origin, marker: &Marker) {
