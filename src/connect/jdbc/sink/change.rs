@@ -340,22 +340,9 @@ pub(super) fn delete_event(records: &[SinkRecord], index: usize) -> Option<usize
     (is_same && envelope(event)?.text("op") == Some("d")).then_some(at)
 }
 
-/// The record after the delete event at `delete` and its tombstone.
-pub(super) fn after_delete(records: &[SinkRecord], delete: usize) -> Option<&Record> {
-    let is_tombstone = records.get(delete + 1)?.record.value.value.is_null();
-    Some(&records.get(delete + 1 + usize::from(is_tombstone))?.record)
-}
-
-/// Whether an insert of the same transaction follows the delete event. PostgreSQL's WAL has nothing
-/// else for an update that moves a row to another partition.
-pub(super) fn may_change_partition(records: &[SinkRecord], delete: usize) -> bool {
-    let own = transaction(&records[delete].record);
-    after_delete(records, delete).and_then(envelope).is_some_and(|next| {
-        next.text("op") == Some("c")
-            && !next.is_from_mysql()
-            && own.is_some()
-            && next.transaction() == own
-    })
+/// The `op` of a change event of PostgreSQL.
+pub(super) fn postgres_op(record: &Record) -> Option<&str> {
+    envelope(record).filter(|envelope| !envelope.is_from_mysql())?.text("op")
 }
 
 fn key_cells<'a>(

@@ -62,10 +62,13 @@ pub(super) const SQL: &str = "
                JOIN pg_attribute ca ON (ca.attrelid, ca.attnum) = (conrelid, own)
                JOIN pg_attribute pa ON (pa.attrelid, pa.attnum) = (confrelid, other)
                JOIN pg_operator o ON o.oid = equality)) ELSE 'true' END,
-           '{}', false
+           ARRAY[conrelid::text], false
     FROM pg_trigger JOIN pg_constraint k ON k.oid = tgconstraint
     WHERE tgrelid = ANY ((SELECT oids FROM tree)::oid[]) AND confrelid = tgrelid
       AND confdeltype IN ('c', 'n', 'd')
+    UNION
+    SELECT 'root', root::oid::text, '{}', false FROM pg_partition_root(to_regclass($1)) root
+    WHERE root IS NOT NULL
     UNION
     SELECT 'cascaded', '', '{}', false FROM pg_constraint
     WHERE conrelid = ANY ((SELECT oids FROM tree)::oid[]) AND confdeltype = 'c'
@@ -107,12 +110,16 @@ pub(super) struct Dependencies {
     pub(super) is_partitioned: bool,
     /// Also set for a table that has partitions.
     pub(super) is_partition: bool,
+    /// The ID of the top table of its partition tree.
+    pub(super) root: Option<i64>,
     /// Before PostgreSQL 15, an update that moves a row to another partition causes its `ON DELETE`
     /// actions.
     pub(super) moves_by_delete: bool,
     /// For each `ON DELETE` action, the SQL condition that it reaches a row from the row `t`. It is
     /// `true` if the user cannot see all rows of the other table.
     pub(super) referrers: Vec<String>,
+    /// The IDs of the tables that those actions reach. Only on PostgreSQL.
+    pub(super) referring_tables: Vec<i64>,
     /// The foreign keys with an `ON DELETE` action, from or to this table.
     pub(super) actions: Vec<String>,
     pub(super) has_rules: bool,
@@ -148,7 +155,13 @@ impl Dependencies {
                 "partitioned" => found.is_partitioned = true,
                 "partition" => found.is_partition = true,
                 "moves_by_delete" => found.moves_by_delete = true,
-                "referrer" => found.referrers.push(name),
+                "root" => found.root = name.parse().ok(),
+                "referrer" => {
+                    found.referrers.push(name);
+                    found
+                        .referring_tables
+                        .extend(columns.iter().filter_map(|id| id.parse::<i64>().ok()));
+                }
                 "referenced" => found.is_referenced = true,
                 "cascaded" => found.is_deleted_by_cascade = true,
                 "unique_key_recheck" => {}

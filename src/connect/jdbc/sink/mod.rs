@@ -11,6 +11,7 @@
 
 mod batch;
 mod change;
+mod counts;
 mod dependencies;
 mod destination;
 mod evolution;
@@ -19,6 +20,7 @@ mod freeze;
 mod held;
 mod integrity;
 mod locks;
+mod moves;
 mod mysql;
 mod options;
 mod paused;

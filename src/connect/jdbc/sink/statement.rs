@@ -48,15 +48,15 @@ impl Statement<'_> {
     /// Fails if the next statements must not take effect. Their own errors would hide the cause.
     pub(super) fn check(&self, count: u64) -> Result<u64, Fault> {
         if self.count == Count::Referenced && count > 0 {
-            let message = "the row's new key needs a delete, whose ON DELETE action would remove \
-                           or change the rows that refer to it";
+            let message = "deleting the row would remove or change the rows that refer to it, by an \
+                           ON DELETE action";
             return Err(Fault { error: Error::data(message), cause: Cause::DeleteAction });
         }
         Ok(count)
     }
 }
 
-/// Precedes the statements of a [move](super::integrity::is_move), which has a group of its own.
+/// Precedes the statements of a [move](super::moves::has_actions), which has a group of its own.
 pub(super) fn find_referenced<'a>(group: &'a Group<'a>, dialect: Dialect) -> Statement<'a> {
     let row @ Row { table, shape, .. } = group.rows[0];
     let (sql, is_referenced) = (Sql { table, shape }, table.dependencies.referrers.join(" OR "));

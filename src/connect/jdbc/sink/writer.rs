@@ -5,23 +5,24 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use ottla_connect_api::{
-    Error, Lossy, Origin, Result, SinkOffsets, SinkRecord, headers::SEND_UNCHANGED,
-};
+use ottla_connect_api::{Error, Origin, Result, SinkOffsets, SinkRecord};
 
 use super::{
     batch,
     change::{self, Change},
+    counts::{check_existing, check_identities},
     dependencies::Order,
     evolution,
     findings::{Findings, Inspector},
     held,
     integrity::{self, Permission},
+    moves::{self, Partner},
     options::{Operation, Options},
     problems::Problems,
     progress::Progress,
     repair::Stage,
     row::Row,
+    source::Source,
     statement::{self, Count, Statement},
     table::{Catalog, Table, TableName},
     targets::Targets,
@@ -133,7 +134,8 @@ impl Writer<'_> {
         let (mut next, mut attempts, tolerates_errors) = (0, 0, self.tolerates_errors);
         let is_halt = |(_, error): &(usize, Error)| halts(error, tolerates_errors);
         while next < self.records.len() && !self.state.failures.iter().any(is_halt) {
-            let (rows, end) = self.convert_batch(next).await?;
+            let (mut rows, end) = self.convert_batch(next).await?;
+            moves::pair(&mut rows, self.records, |record| self.known_table(record));
             let stop = self.write(&rows, end == self.records.len()).await?;
             let Some(Stop::TableChanged(at) | Stop::Incomplete(at)) = stop else {
                 (next, attempts) = (end, 0);
@@ -163,9 +165,16 @@ impl Writer<'_> {
         Ok((failures, next))
     }
 
+    fn known_table(&self, SinkRecord { record, .. }: &SinkRecord) -> Option<&Table> {
+        let name = self.options.table_for(&record.topic, Source::of(record).as_ref()).ok()?;
+        self.state.tables.get(&name).map(|(table, _)| &**table)
+    }
+
     /// Converts the records of one batch, and returns the index after them.
     async fn convert_batch(&mut self, start: usize) -> Result<(Vec<Row>, usize)> {
         let (mut rows, mut bytes) = (Vec::<Row>::new(), 0);
+        // The source transaction of the last row that is written in order.
+        let mut ordered = None;
         for index in start..self.records.len() {
             let delete = change::key_change_start(self.records, index);
             let continues = |last: &Row| {
@@ -176,12 +185,16 @@ impl Writer<'_> {
                 let operation = last.shape.operation;
                 delete.is_some()
                     || is_tombstone && operation == Operation::Delete && last.record + 1 == index
-                    || is_same
-                        && (operation == Operation::Truncate || last.shape.order != Order::Free)
+                    || is_same && (operation == Operation::Truncate || last.transaction == ordered)
             };
             let is_full = rows.len() >= self.options.batch_size || bytes >= MAX_BATCH_BYTES;
             if is_full && (bytes >= 4 * MAX_BATCH_BYTES || !rows.last().is_some_and(continues)) {
                 return Ok((rows, index));
+            }
+            let failed = |delete| self.state.failures.iter().rfind(|(at, _)| *at == delete);
+            if let Some((_, error)) = delete.and_then(failed).cloned() {
+                self.state.failures.push((index, error));
+                continue;
             }
             match self.convert(index, rows.is_empty()).await {
                 Ok(Converted::Row(mut row)) => {
@@ -196,6 +209,9 @@ impl Writer<'_> {
                     {
                         rows.truncate(at);
                     }
+                    if row.shape.order != Order::Free {
+                        ordered = row.transaction;
+                    }
                     bytes += row.bytes();
                     rows.push(row);
                 }
@@ -204,6 +220,11 @@ impl Writer<'_> {
                 Err(error @ Error::Retriable(_)) => return Err(error),
                 Err(error) => {
                     let is_last = halts(&error, self.tolerates_errors);
+                    // A key change is skipped as a whole.
+                    if let Some(delete) = delete.filter(|_| !is_last) {
+                        let halves = rows.drain(rows.partition_point(|row| row.record < delete)..);
+                        self.state.failures.extend(halves.map(|row| (row.record, error.clone())));
+                    }
                     self.state.failures.push((index, error));
                     if is_last {
                         return Ok((rows, index));
@@ -346,12 +367,13 @@ impl Writer<'_> {
                 .filter(|at| rows[*at].transaction != rows[at - 1].transaction)
                 .min_by_key(|at| at.abs_diff(rows.len() / 2));
             let is_end = is_last && pending.is_empty();
-            if is_end
+            if pending.is_empty()
                 && self.may_wait
-                && let Some(delete) = integrity::undecided_delete(rows, self.records)
+                && let Some(delete) = rows.iter().position(|row| row.partner == Partner::Undecided)
             {
-                // The delete waits alone if its transaction cannot.
-                match boundary.unwrap_or(if self.can_hold(rows) { 0 } else { delete }) {
+                // The rows before the delete do not wait if its transaction cannot.
+                let is_whole = !self.tolerates_errors && self.can_hold(rows);
+                match boundary.unwrap_or(if is_whole { 0 } else { delete }) {
                     0 => return Ok(Some(Stop::Incomplete(first.first_record))),
                     at => pending.extend([&rows[at..], &rows[..at]]),
                 }
@@ -368,7 +390,9 @@ impl Writer<'_> {
                     }
                 };
             if boundary.is_none() {
-                let may_hold = may_be_incomplete && is_end && self.can_hold(rows);
+                let can_wait = may_be_incomplete && is_end && self.can_hold(rows);
+                // A held record cannot go to the dead-letter topic.
+                let mut may_hold = can_wait && !self.tolerates_errors;
                 // Waiting for the next record is cheaper than verifying whole tables.
                 let is_stuck = cause == Cause::ForeignKey
                     && first.transaction.is_some()
@@ -376,8 +400,16 @@ impl Writer<'_> {
                 // If errors are tolerated, a violation is a dead letter instead.
                 let is_stuck = is_stuck && !self.tolerates_errors;
                 if (is_stuck || cause == Cause::DeleteAction) && self.may_suspend().await? {
-                    if self.write_suspended(rows).await? {
-                        continue;
+                    // The user's triggers must not miss the rows.
+                    if !rows.iter().any(|row| row.table.dependencies.intercepts_writes) {
+                        match within(TIMEOUT, self.transact(rows, Checks::Sink)).await? {
+                            None => continue,
+                            // The rows that refer to a moved one follow it, perhaps in the next `put`.
+                            Some(Abort::Rejected { cause: Cause::ForeignKey, .. }) => {
+                                may_hold = can_wait;
+                            }
+                            Some(_) => {}
+                        }
                     }
                 } else if is_stuck && self.options.dialect() == Dialect::Postgres {
                     error = integrity::suggest_grant(&error, self.options);
@@ -391,19 +423,26 @@ impl Writer<'_> {
             let is_about_table = !matches!(error, Error::Data(_))
                 && boundary.is_none()
                 && rows.iter().all(|row| self.topic(row) == self.topic(first));
-            if rows.len() > 1 && !is_about_table {
-                let (first, second) = rows.split_at(boundary.unwrap_or(rows.len() / 2));
+            // Skipping only one half of a move would lose or duplicate its row.
+            let middle = match self.tolerates_errors {
+                true => moves::split(rows),
+                false => (rows.len() > 1).then_some(rows.len() / 2),
+            };
+            if let Some(at) = boundary.or(middle).filter(|_| !is_about_table) {
+                let (first, second) = rows.split_at(at);
                 pending.extend([second, first]);
                 continue;
             }
             if cause == Cause::DeleteAction {
                 error = integrity::suggest_for_move(&error, first, self.records, self.options);
             }
-            if first.first_record != first.record {
-                self.state.failures.push((first.first_record, error.clone()));
-            }
             let is_last = halts(&error, self.tolerates_errors);
-            self.state.failures.push((first.record, error));
+            for row in if is_last { &rows[..1] } else { rows } {
+                if row.first_record != row.record {
+                    self.state.failures.push((row.first_record, error.clone()));
+                }
+                self.state.failures.push((row.record, error.clone()));
+            }
             if is_last {
                 break;
             }
@@ -415,11 +454,9 @@ impl Writer<'_> {
         &self.records[row.record].origin.partition.topic
     }
 
-    /// A held record cannot go to the dead-letter topic, so none is held if errors are tolerated.
     fn can_hold(&self, rows: &[Row]) -> bool {
         let Row { transaction, first_record, .. } = rows[0];
         self.may_wait
-            && !self.tolerates_errors
             && transaction.is_some()
             && self.records.len() - first_record <= held::MAX_RECORDS
             && rows.iter().map(Row::bytes).sum::<usize>() <= MAX_BATCH_BYTES
@@ -427,14 +464,6 @@ impl Writer<'_> {
 
     async fn may_suspend(&mut self) -> Result<bool> {
         within(TIMEOUT, self.permission.is_granted(self.client)).await
-    }
-
-    /// Returns whether the rows are written. The user's triggers must not miss them.
-    async fn write_suspended(&mut self, rows: &[Row]) -> Result<bool> {
-        if rows.iter().any(|row| row.table.dependencies.intercepts_writes) {
-            return Ok(false);
-        }
-        Ok(within(TIMEOUT, self.transact(rows, Checks::Sink)).await?.is_none())
     }
 
     async fn transact(&mut self, rows: &[Row], checks: Checks) -> Result<Option<Abort>> {
@@ -472,7 +501,8 @@ impl Writer<'_> {
             Ok(_) if !self.has_same_tables(&tables).await? => Err(Abort::TableChanged),
             Ok(counts) => check_identities(&statements, &counts, options)
                 .and_then(|()| check_existing(&statements, &counts, records, options))
-                .map(|()| counts),
+                .map(|()| counts)
+                .map_err(Abort::bad_record),
             Err((index, error)) => Err(rejection(error, &statements[index].rows[..1])?),
         };
         let counts = match result {
@@ -601,60 +631,12 @@ fn plan<'a>(
             is_deferred = true;
         }
         may_have_events |= shape.order != Order::Free;
-        if checks == Checks::Database && integrity::is_move(group.rows[0], records) {
+        if checks == Checks::Database && moves::has_actions(group.rows[0], records) {
             statements.push(statement::find_referenced(group, session.dialect()));
         }
         statements.extend(statement::plan(group, session));
     }
     statements
-}
-
-/// Rejects rows that have kept the value of an identity column, because no update can set it.
-fn check_identities(
-    statements: &[Statement<'_>],
-    counts: &[u64],
-    options: &Options,
-) -> Result<(), Abort> {
-    let mut results = statements.iter().zip(counts);
-    let kept =
-        results.find(|(statement, count)| statement.count == Count::KeptIdentity && **count > 0);
-    let Some((statement, _)) = kept else { return Ok(()) };
-    let name = &statement.rows[0].table.name;
-    let cause = format!(
-        "the record changes a GENERATED ALWAYS identity column of table {name}; run ALTER TABLE \
-         {name} ALTER … SET GENERATED BY DEFAULT"
-    );
-    options.lossy.require(Lossy::DropFields, cause).map_err(Abort::bad_record)
-}
-
-/// Rejects the records that lack an unchanged value and have found no row with it, unless a later
-/// record makes that row unnecessary: its delete, or the snapshot that is still to come.
-fn check_existing(
-    statements: &[Statement<'_>],
-    counts: &[u64],
-    records: &[SinkRecord],
-    options: &Options,
-) -> Result<(), Abort> {
-    let is_superseded = |row: &&Row| {
-        let record = &records[row.record].record;
-        let is_deleted =
-            || change::is_gone_from_source(record) || change::is_deleted_later(records, row.record);
-        change::awaits_snapshot(record) || options.deletes && is_deleted()
-    };
-    let incomplete =
-        statements.iter().zip(counts).find(|(Statement { rows, count, .. }, found)| {
-            *count == Count::Existing
-                && **found < rows.len() as u64
-                && !rows.iter().all(is_superseded)
-        });
-    let Some((statement, _)) = incomplete else { return Ok(()) };
-    let Row { table, shape, .. } = statement.rows[0];
-    let cause = format_args!(
-        "the record lacks the unchanged (TOAST) value of column {}, and table {} has no row with \
-         it; {SEND_UNCHANGED}, and copy the table again",
-        table.columns[shape.unchanged[0]].sql, table.name
-    );
-    options.lossy.require(Lossy::DropFields, cause).map_err(Abort::bad_record)
 }
 
 /// Fails if the error is retriable, which ends the session.

@@ -11,6 +11,13 @@ const FAMILY: &str = "
     INSERT INTO t OVERRIDING SYSTEM VALUE VALUES (1); INSERT INTO c VALUES (2, 'kept', 0, 1);
     INSERT INTO g VALUES (2)";
 const PLAIN: &str = "CREATE TABLE t (id int PRIMARY KEY);";
+const TRIGGER: &str = "
+    CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+    CREATE TRIGGER pass BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION pass()";
+
+fn partitioned_delete() -> Record {
+    Record { headers: vec![headers::partitioned()], ..change(1, "t", "d", 1, &[]) }
+}
 
 fn child(transaction: i32, id: i32, parent: i32) -> Record {
     let fields = [("parent", number(Some(parent))), ("big", text(UNCHANGED))];
@@ -53,8 +60,7 @@ fn moves() -> [(&'static str, Vec<Record>, &'static str); 5] {
 #[ignore = "needs PostgreSQL"]
 async fn a_key_change_that_is_no_update_keeps_the_rows_below_it() {
     for (table, records, _) in moves() {
-        // If errors are tolerated, only the delete waits for the next record.
-        for (tolerates_errors, sizes) in [(false, [1; 4]), (true, [1, 1, 2, 0])] {
+        for (tolerates_errors, sizes) in [(false, [1; 4]), (true, [1; 4]), (true, [1, 1, 2, 0])] {
             let db = Fixture::new(&format!("{table} {FAMILY}")).await;
             let mut task = start(&db, &DEBEZIUM, REPLICA).await;
             let mut rest = numbered(0, records.iter().cloned().chain([child(1, 2, 5)]));
@@ -74,9 +80,6 @@ async fn a_key_change_that_is_no_update_keeps_the_rows_below_it() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn a_key_change_that_would_delete_or_change_other_rows_is_a_bad_record() {
-    const TRIGGER: &str = "
-        CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
-        CREATE TRIGGER pass BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION pass()";
     // With these keys, the sink applies tombstones too.
     let by_topic = format!("{REPLICA} | collection.name.format=t | ottla.progress.table=none");
     for (table, records, remedy) in moves() {
@@ -91,6 +94,7 @@ async fn a_key_change_that_would_delete_or_change_other_rows_is_a_bad_record() {
             assert_eq!(rejected.first().map(|(offset, _)| *offset), Some(0), "{table}");
             assert_contains(&rejected[0].1, remedy);
             assert_eq!(db.sql("TABLE c; TABLE g").await, ["2|kept|0|1", "2"]);
+            assert_eq!(db.sql("SELECT id FROM t WHERE id < 9").await, ["1"], "{table}");
 
             db.sql("UPDATE c SET parent = NULL").await;
             put(&mut task, records()).await;
@@ -128,7 +132,7 @@ async fn a_key_change_whose_create_event_is_bad_does_not_cascade() {
         let records = moved.into_iter().chain([change(2, "t", "d", 2, &[])]);
         let rejected = try_put(&mut task, records, true).await.unwrap();
         assert!(matches!(rejected[..], [(0, _), (2, _)]), "{rejected:?}");
-        assert_contains(&rejected[0].1, "turn off the foreign keys");
+        assert_eq!(rejected[0].1, rejected[1].1);
         assert_eq!(db.sql("SELECT parent FROM c").await, ["1"]);
     }
 }
@@ -193,4 +197,64 @@ async fn a_header_replaces_a_value_that_its_field_cannot_represent() {
     record.headers = exact.map(|(field, text)| headers::with_exact_value(field, text)).into();
     put(&mut start(&db, &DEBEZIUM, REPLICA).await, [record]).await;
     assert_eq!(db.sql("TABLE t").await, ["1|{{1},{2}}|NaN"]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_key_change_whose_new_row_is_rejected_keeps_the_old_one() {
+    let table = "CREATE TABLE t (id int PRIMARY KEY CHECK (id < 5), name varchar(2)); \
+        INSERT INTO t VALUES (1)";
+    let db = Fixture::new(table).await;
+    let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+    for moved in [key_change("t", 1, 5, &[]), key_change("t", 1, 4, &[("name", text("ab  "))])] {
+        let rejected = try_put(&mut task, moved, true).await.unwrap();
+        assert!(matches!(rejected[..], [(0, _), (2, _)]), "{rejected:?}");
+        assert_eq!(db.sql("SELECT id FROM t").await, ["1"]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_trigger_of_the_source_may_write_between_the_halves_of_a_move() {
+    for (op, size) in [("c", 1), ("u", 1), ("u", 5)] {
+        let db = Fixture::new(&format!("{PLAIN} {FAMILY}")).await;
+        let mut task = start(&db, &DEBEZIUM, &format!("{REPLICA} | batch.size=1")).await;
+        let (count, insert) = (change(1, "log", op, 1, &[]), change(1, "t", "c", 5, &[]));
+        let records =
+            numbered(0, [partitioned_delete(), tombstone(1), count, insert, child(1, 2, 5)]);
+        db.sql("CREATE TABLE log (id int PRIMARY KEY)").await;
+        for part in records.chunks(size) {
+            assert_eq!(task.put(part.to_vec(), false).await, Ok(Vec::new()));
+        }
+        assert_eq!(
+            db.sql("TABLE t; TABLE c; TABLE g; TABLE log").await,
+            ["5", "2|kept|0|5", "2", "1"]
+        );
+        assert_eq!(problems(&task), "");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_delete_is_no_move_if_it_has_cascaded_or_another_table_gets_the_insert() {
+    let (insert, cascade) = (|table| change(1, table, "c", 5, &[]), change(1, "c", "d", 2, &[]));
+    let orphaned = change(1, "c", "u", 3, &[("parent", number(None))]);
+    for (rest, is_move) in [
+        (vec![insert("log"), cascade.clone()], false),
+        (vec![insert("log")], false),
+        (vec![cascade.clone(), insert("t")], false),
+        (vec![orphaned, insert("t")], false),
+        (vec![insert("t"), cascade], true),
+    ] {
+        let log = "CREATE TABLE log (id int PRIMARY KEY) PARTITION BY RANGE (id);
+            CREATE TABLE logs PARTITION OF log DEFAULT";
+        let db = Fixture::new(&format!("{PLAIN} {FAMILY}; {TRIGGER}; {log}")).await;
+        let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+        let records =
+            [vec![partitioned_delete()], rest, vec![change(2, "t", "c", 9, &[])]].concat();
+        let rejected = try_put(&mut task, records, false).await.unwrap();
+        assert_eq!(rejected.len(), usize::from(is_move), "{rejected:?}");
+        assert!(rejected.iter().all(|(_, error)| error.contains("may only have moved the row")));
+        assert_eq!(db.sql("TABLE g").await.len(), usize::from(is_move));
+    }
 }
