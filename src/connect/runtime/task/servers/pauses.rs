@@ -184,3 +184,19 @@ async fn a_new_topic_that_starts_with_a_repair_leaves_no_problem() {
     it.until_healthy().await;
     assert!(it.probe.state.lock().statuses.iter().all(|(state, _)| *state != Failed));
 }
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn a_topic_counts_as_paused_while_the_sink_holds_its_failed_record() {
+    let it = Fixture::two_topics("", "a broken").await;
+    it.probe.state.lock().durable_limit = Some(1);
+    let _task = it.start_stored();
+    it.until_trace(Running, "is paused at offset 1").await;
+    it.probe.state.lock().is_mended = true;
+    it.until_stored("broken").await;
+    it.produce("2", 1, "other").await;
+    it.until_committed(&[1, 1]).await;
+    assert_eq!(it.runtime.metrics(&it.name)[0].paused_topics, Some(1));
+    it.probe.state.lock().durable_limit = None;
+    it.until_healthy().await;
+}

@@ -22,7 +22,6 @@ use super::{
     failures::Failures,
     inputs::{TopicIds, refresh_topics},
     member::Member,
-    pauses::FailedAt,
     subscription::Subscription,
 };
 use crate::task::{overrides::ConsumerSettings, supervisor::Run};
@@ -138,7 +137,7 @@ impl Assignment {
             let committed = committed.or(is_repeatable.then_some(assigned)).filter(|_| is_current);
             progress.assign(partition, start, committed, own.is_some());
         }
-        failures.collect(task.take_failed_topics(), &FailedAt::Put);
+        failures.collect(task.take_failed_topics());
         Ok(())
     }
 
@@ -164,8 +163,10 @@ impl Assignment {
     ) -> Result<()> {
         let Delivery { task, progress, .. } = delivery;
         self.run.store_losses().await?;
-        let durable = task.pre_commit(&progress.consumed()).await?;
-        failures.collect(task.take_failed_topics(), &FailedAt::Commit);
+        let consumed = progress.consumed();
+        let durable = task.pre_commit(&consumed).await?;
+        failures.pauses.handle_commit(&consumed, &durable, Instant::now());
+        failures.collect(task.take_failed_topics());
         self.run.store_losses().await?;
         self.commit_at = Instant::now() + self.run.flush_interval();
         let offsets = progress.committable(durable);

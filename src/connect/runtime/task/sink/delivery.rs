@@ -15,15 +15,8 @@ use ottla_service::topic_log::client_error;
 use tokio::sync::mpsc;
 
 use super::{
-    dead_letters::DeadLetters,
-    epochs::RunCluster,
-    failures::Failures,
-    gaps::Gap,
-    inputs::TopicIds,
-    member::Member,
-    pauses::{FailedAt, Pauses},
-    progress::Progress,
-    repairs::Repairs,
+    dead_letters::DeadLetters, epochs::RunCluster, failures::Failures, gaps::Gap, inputs::TopicIds,
+    member::Member, pauses::Pauses, progress::Progress, repairs::Repairs,
 };
 use crate::task::{
     pipeline::{Failure, Pipeline, SKIPPED_RECORD, Stage},
@@ -269,7 +262,7 @@ impl Delivery {
         while let Some(records) = unwritten {
             self.run.store_losses().await?;
             let rejected = self.call_put(records, consumer).await?;
-            failures.collect(self.task.take_failed_topics(), &FailedAt::Put);
+            failures.collect(self.task.take_failed_topics());
             accepted = accepted.saturating_sub(rejected.len());
             for Rejected { origin, error } in rejected {
                 let skipped = if marker.as_ref() == Some(&origin) {

@@ -37,9 +37,9 @@ impl Failures {
     }
 
     /// Takes the failures of the sink's last call.
-    pub(super) fn collect(&mut self, failed: Vec<FailedTopic>, at: &FailedAt) {
+    pub(super) fn collect(&mut self, failed: Vec<FailedTopic>) {
         for FailedTopic { topic, error } in failed {
-            self.new.entry(topic).or_insert_with(|| TopicFailure { error, at: at.clone() });
+            self.new.entry(topic).or_insert(TopicFailure { error, at: FailedAt::Pending });
         }
     }
 
@@ -76,11 +76,9 @@ impl Failures {
         Some(self.pauses.handle_failure(topic, failure, pending, Instant::now()))
     }
 
-    /// See [`Pauses::handle_success`].
-    pub(super) fn handle_success(&mut self, progress: &Progress, is_commit: bool) {
-        if !self.pauses.is_empty() {
-            self.pauses.handle_success(&progress.consumed(), is_commit, Instant::now());
-        }
+    /// See [`Pauses::awaits_commit`].
+    pub(super) fn awaits_commit(&self, progress: &Progress) -> bool {
+        !self.pauses.is_empty() && self.pauses.awaits_commit(&progress.consumed())
     }
 
     /// See [`Pauses::take_due`].

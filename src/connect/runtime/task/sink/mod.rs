@@ -265,7 +265,10 @@ impl Runner {
         };
         self.put_at = Instant::now() + IDLE_INTERVAL;
         self.pause_failed().await?;
-        self.failures.handle_success(&self.delivery.progress, false);
+        if self.failures.awaits_commit(&self.delivery.progress) {
+            self.commit_last().await?;
+            self.pause_failed().await?;
+        }
         self.failures.report_status(&self.delivery.progress, has_records);
         Ok(())
     }
@@ -274,7 +277,6 @@ impl Runner {
         if self.delivery.take_commit_request() || Instant::now() >= self.assignment.commit_at {
             self.assignment.commit(&mut self.delivery, &mut self.failures).await?;
             self.pause_failed().await?;
-            self.failures.handle_success(&self.delivery.progress, true);
         }
         Ok(())
     }

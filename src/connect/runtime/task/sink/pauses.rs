@@ -1,8 +1,8 @@
 //! Decides when a sink retries a topic that has failed, and where that topic resumes. No I/O.
 //!
 //! A topic is *paused* from its failure on: the sink has closed its partitions, and the consumer only
-//! scans them for a repair's `Begin` marker. It is *on trial* from a retry until the sink has passed the
-//! failure, and still counts as failed meanwhile.
+//! scans them for a repair's `Begin` marker. It is *on trial* from a retry until the sink has stored what
+//! had failed, and still counts as failed meanwhile.
 //!
 //! Invariants: a retry skips records only up to a `Begin`, which supersedes them. The scan covers every
 //! offset that is not durable, and each only once. Only a new `Begin` or a user shortens the back-off.
@@ -19,15 +19,12 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// A topic that works for this long starts its back-off again.
 const STABLE_PERIOD: Duration = Duration::from_secs(300);
 
-/// What shows that a failure is over.
+/// What the sink must store to show that a failure is over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FailedAt {
-    /// The sink must accept this offset.
     Record(Origin),
-    /// The sink must accept what it had received.
-    Put,
-    /// The sink must also commit that.
-    Commit,
+    /// All that it had received.
+    Pending,
 }
 
 #[derive(Debug, Clone)]
@@ -59,6 +56,14 @@ struct Pause {
 }
 
 impl Pause {
+    /// Whether it is on trial, and the sink has accepted what had failed.
+    fn is_accepted(&self, consumed: &SinkOffsets) -> bool {
+        let has_passed = |(partition, cursor): (&Partition, &Cursor)| {
+            !cursor.is_skipping && consumed.get(partition) >= Some(&cursor.target)
+        };
+        self.retry_at.is_none() && self.cursors.iter().all(has_passed)
+    }
+
     fn hasten(&mut self, now: Instant) {
         self.retry_at = self.retry_at.map(|at| at.min(now + MIN_BACKOFF));
     }
@@ -167,14 +172,24 @@ impl Pauses {
         self.failed.values_mut().for_each(|pause| pause.hasten(now));
     }
 
-    /// Ends the trials that the sink has passed, by a `put` or else a commit without a failure.
-    pub(super) fn handle_success(&mut self, consumed: &SinkOffsets, is_commit: bool, now: Instant) {
-        let passed = self.failed.extract_if(.., |_, Pause { failure, retry_at, cursors, .. }| {
-            let has_passed = |(partition, cursor): (&Partition, &Cursor)| {
-                !cursor.is_skipping && consumed.get(partition) >= Some(&cursor.target)
-            };
-            let is_proof = is_commit || failure.at != FailedAt::Commit;
-            retry_at.is_none() && is_proof && cursors.iter().all(has_passed)
+    /// Whether the sink has accepted the records of a trial, so that a commit may end it.
+    pub(super) fn awaits_commit(&self, consumed: &SinkOffsets) -> bool {
+        self.failed.values().any(|pause| pause.is_accepted(consumed))
+    }
+
+    /// Ends the trials whose records the sink has stored. It may hold back an accepted record and fail
+    /// it later. `durable` lacks a partition whose offset the sink withholds, as during a repair.
+    pub(super) fn handle_commit(
+        &mut self,
+        consumed: &SinkOffsets,
+        durable: &SinkOffsets,
+        now: Instant,
+    ) {
+        let is_stored = |(partition, cursor): (&Partition, &Cursor)| {
+            durable.get(partition).is_none_or(|offset| *offset >= cursor.target)
+        };
+        let passed = (self.failed).extract_if(.., |_, pause| {
+            pause.is_accepted(consumed) && pause.cursors.iter().all(is_stored)
         });
         self.passed.extend(passed.map(|(topic, pause)| (topic, (now, pause))));
     }
@@ -204,10 +219,6 @@ impl Pauses {
         let pause = self.failed.get_mut(&partition.topic)?;
         let cursor = pause.cursors.get_mut(partition).filter(|cursor| cursor.is_skipping)?;
         cursor.is_skipping = false;
-        // The records whose commit has failed are superseded.
-        if pause.failure.at == FailedAt::Commit {
-            pause.failure.at = FailedAt::Put;
-        }
         cursor.begin
     }
 }
@@ -230,23 +241,25 @@ mod tests {
             (Partition::new("t", 0), Pauses::default(), Instant::now());
         for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
             let pending = vec![(partition.clone(), 3..5)];
-            pauses.handle_failure("t".into(), failure(FailedAt::Commit), pending, now);
+            pauses.handle_failure("t".into(), failure(FailedAt::Pending), pending, now);
             now += Duration::from_secs(seconds);
             assert!(pauses.take_due(now - TICK).is_empty());
             assert_eq!(pauses.take_due(now), [(partition.clone(), 3)].into());
         }
-        for (consumed, is_commit, is_over) in [(4, true, false), (5, false, false), (5, true, true)]
-        {
-            pauses.handle_success(&[(partition.clone(), consumed)].into(), is_commit, now);
+        let at = |offset| SinkOffsets::from([(partition.clone(), offset)]);
+        // In the second case, the sink holds the last record back.
+        for (consumed, durable, is_over) in [(4, 4, false), (5, 4, false), (5, 5, true)] {
+            assert_eq!(pauses.awaits_commit(&at(consumed)), consumed == 5);
+            pauses.handle_commit(&at(consumed), &at(durable), now);
             assert_eq!(pauses.is_empty(), is_over);
         }
         for (later, backoff) in [(TICK, MAX_BACKOFF), (STABLE_PERIOD, MIN_BACKOFF)] {
             now += later;
             let pending = vec![(partition.clone(), 5..5)];
-            pauses.handle_failure("t".into(), failure(FailedAt::Put), pending, now);
+            pauses.handle_failure("t".into(), failure(FailedAt::Pending), pending, now);
             now += backoff;
             assert!(pauses.take_due(now - TICK).is_empty() && !pauses.take_due(now).is_empty());
-            pauses.handle_success(&[(partition.clone(), 5)].into(), false, now);
+            pauses.handle_commit(&at(5), &SinkOffsets::new(), now);
         }
     }
 
@@ -297,7 +310,7 @@ mod tests {
                     models.iter_mut().for_each(|model| model.position = scans[&model.id]);
                 }
                 let consumed = models.iter().map(|it| (it.id.clone(), it.consumed)).collect();
-                pauses.handle_success(&consumed, false, now);
+                pauses.handle_commit(&consumed, &consumed, now);
             }
             let is_read = models.iter().all(|model| model.consumed == model.log.len() as i64);
             assert_eq!((is_read, pauses.is_empty()), (is_repaired, is_repaired), "seed {seed}");
