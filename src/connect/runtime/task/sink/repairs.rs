@@ -54,7 +54,7 @@ impl Repairs {
             (OnRepair::Replaces, Route::To(topic)) => {
                 self.pass(origin, marker);
                 let (partition, origin) = (Some(origin.partition.partition), Some(origin.clone()));
-                return Some(Record { partition, origin, ..Record::from_marker(&marker, topic) });
+                return Some(Record { partition, origin, ..Record::from_marker(marker, topic) });
             }
             (OnRepair::Replaces, Route::Mixed) => {
                 "the transforms do not give that topic one table of its own"
