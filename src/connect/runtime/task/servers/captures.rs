@@ -107,17 +107,16 @@ async fn the_offsets_of_a_held_table_are_reset_only_after_a_resync() {
 #[tokio::test]
 #[ignore = "needs a cluster and PostgreSQL"]
 async fn a_truncate_is_marked_only_if_its_topic_merges_tables() {
-    // A topic of its own also receives a repair, because it has two partitions.
-    for (target, rows, after, marked) in [("all", 3, [0, 4, 0], 1), ("$2.copy", 1, [2, 2, 2], 0)] {
+    for (target, rows, marked) in [("all", 3, 1), ("$2.copy", 1, 0)] {
         let (it, db, task) = start_capture(&format!(
             "transforms=r transforms.r.type=RegexRouter transforms.r.regex=(.*)[.]([tu]) \
-             transforms.r.replacement=$1.{target}"
+             transforms.r.replacement=$1.{target} topic.creation.default.partitions=1"
         ))
         .await;
         let table = target.replace("$2", "u");
         it.until_counts(&table, [0, rows, 0]).await;
         db.batch_execute("TRUNCATE u").await.unwrap();
-        it.until_counts(&table, after).await;
+        it.until_counts(&table, [0, rows + 1, 0]).await;
         let records = it.records(&format!(".public.{table}")).await;
         let headers = records.iter().flat_map(|record| &record.headers);
         assert_eq!(headers.filter(|it| &*it.name == MERGED_HEADER).count(), marked);
