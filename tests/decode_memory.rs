@@ -5,7 +5,7 @@
 #[path = "../src/core/protocol/shape/table.rs"]
 mod table;
 #[expect(dead_code, reason = "the guard's unit tests use all of it")]
-#[path = "../src/core/protocol/shape/writer.rs"]
+#[path = "../src/core/protocol/shape/tests/writer.rs"]
 mod writer;
 
 use bytes::Bytes;

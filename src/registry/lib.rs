@@ -14,6 +14,6 @@ pub mod service;
 pub mod state;
 mod store;
 #[cfg(test)]
-mod testing;
+mod tests;
 mod validation;
 mod warnings;

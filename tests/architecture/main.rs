@@ -9,5 +9,5 @@ mod layers;
 mod reference;
 mod settings;
 mod sizes;
-mod slow_tests;
 mod sources;
+mod test_layout;

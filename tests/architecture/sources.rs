@@ -14,7 +14,7 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn is_test(&self) -> bool {
-        self.path.iter().any(|part| part == "tests" || part == "tests.rs")
+        self.path.iter().any(|part| part == "tests")
     }
 
     /// The text before the tests at its end.

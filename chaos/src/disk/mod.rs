@@ -354,4 +354,4 @@ fn mount_all(wanted: Vec<Wanted>) -> io::Result<(BTreeMap<Id, Disk>, PathBuf)> {
 }
 
 #[cfg(test)]
-mod privileged;
+mod tests;

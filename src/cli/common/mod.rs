@@ -12,13 +12,13 @@ pub(super) mod private_file;
 pub(super) mod profile;
 pub(super) mod profile_store;
 pub(super) mod quorum;
-#[cfg(test)]
-mod reference;
 pub(super) mod requests;
 pub(super) mod service_url;
 pub(super) mod settings;
 pub(super) mod signals;
 pub(super) mod target;
+#[cfg(test)]
+mod tests;
 pub(super) mod times;
 pub(super) mod units;
 pub(super) mod unreachable;

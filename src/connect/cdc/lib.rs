@@ -4,8 +4,6 @@
 //! except the store of `pins`.
 #![cfg_attr(doc, doc = include_str!("README.md"))]
 
-#[cfg(test)]
-mod converted;
 mod envelope;
 mod mysql;
 mod names;
@@ -16,7 +14,7 @@ mod repair;
 mod settings;
 mod signal;
 #[cfg(test)]
-mod testing;
+mod tests;
 mod values;
 
 use std::sync::Arc;

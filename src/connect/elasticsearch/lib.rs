@@ -14,8 +14,6 @@ mod keys;
 mod lane;
 mod mapping;
 mod response;
-#[cfg(test)]
-mod servers;
 mod target;
 mod task;
 #[cfg(test)]

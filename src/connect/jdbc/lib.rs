@@ -12,7 +12,7 @@ mod session;
 mod sink;
 mod source;
 #[cfg(test)]
-mod testing;
+mod tests;
 mod time;
 
 use std::sync::Arc;

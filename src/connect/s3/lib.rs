@@ -5,8 +5,6 @@
 
 pub mod client;
 mod commit;
-#[cfg(test)]
-mod faults;
 mod format;
 mod keys;
 mod manifest;
@@ -14,12 +12,8 @@ mod partitioner;
 mod path_format;
 mod projection;
 mod rotation;
-#[cfg(test)]
-mod servers;
 mod settings;
 mod siblings;
-#[cfg(test)]
-mod simulation;
 mod task;
 #[cfg(test)]
 mod tests;

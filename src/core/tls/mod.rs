@@ -10,14 +10,10 @@ mod error;
 mod file_values;
 mod pkix;
 mod principal;
-#[cfg(test)]
-mod principal_tests;
 mod stores;
 #[cfg(test)]
 mod tests;
 mod trust;
-#[cfg(test)]
-mod trust_tests;
 
 use std::{path::PathBuf, sync::Arc};
 

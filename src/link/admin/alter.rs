@@ -122,7 +122,8 @@ fn altered(link: &Link, changes: &Alteration) -> Result<LinkSpec, AdminError> {
 mod tests {
     use ottla_core::link::Secrets;
 
-    use super::{super::fixtures::link, *};
+    use super::*;
+    use crate::admin::tests::fixtures::link;
 
     #[test]
     fn stored_secrets_do_not_follow_a_link_to_a_new_address() {

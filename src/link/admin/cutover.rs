@@ -188,10 +188,8 @@ pub(super) fn already_cut_over() -> Evidence {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::{ends::End, fixtures::*},
-        *,
-    };
+    use super::{super::ends::End, *};
+    use crate::admin::tests::fixtures::*;
 
     #[test]
     fn the_newest_source_end_decides_what_is_missing() {

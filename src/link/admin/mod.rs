@@ -8,8 +8,6 @@ mod create;
 mod cutover;
 mod ends;
 mod failover;
-#[cfg(test)]
-mod fixtures;
 mod peers;
 mod placement;
 mod probe;
@@ -252,7 +250,10 @@ fn printable(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{fixtures::*, *};
+    pub(crate) mod fixtures;
+
+    use super::*;
+    use fixtures::*;
 
     #[test]
     fn a_selection_names_only_topics_of_its_link() {

@@ -173,7 +173,8 @@ pub(super) fn divergent_tail(common_ends: &[Offset], local_ends: &[i64]) -> (u64
 mod tests {
     use ottla_core::base::LeaderEpoch;
 
-    use super::{super::fixtures::*, *};
+    use super::*;
+    use crate::admin::tests::fixtures::*;
 
     /// Places the source topic `name`, which has two partitions and the ID 1. The local topics
     /// `orders` and `_schemas` have two partitions and the ID 101.

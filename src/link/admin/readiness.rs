@@ -138,7 +138,8 @@ impl Readiness {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::fixtures::*, *};
+    use super::*;
+    use crate::admin::tests::fixtures::*;
 
     const QUIET: Duration = Duration::from_secs(5);
 

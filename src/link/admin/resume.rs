@@ -118,7 +118,8 @@ fn truncations(
 mod tests {
     use ottla_core::link::MirrorState;
 
-    use super::{super::fixtures::topic_id, *};
+    use super::*;
+    use crate::admin::tests::fixtures::topic_id;
 
     /// The partitions to truncate. Partitions 0 to 2 are stopped at offset 7, and node 1 leads them.
     fn truncated(retried_by: u32, confirmed: Option<&[(i32, i64)]>) -> Result<Vec<i32>, ErrorKind> {

@@ -179,7 +179,8 @@ fn summary(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::fixtures::*, *};
+    use super::*;
+    use crate::admin::tests::fixtures::*;
 
     #[test]
     fn only_the_current_leader_reports_a_partition() {

@@ -91,7 +91,7 @@ mod tests {
     use ottla_core::protocol::batch::HEADER_BYTES;
 
     use super::*;
-    use crate::mirror::sim::data;
+    use crate::mirror::tests::sim::data;
 
     fn joined(batches: &[Batch]) -> Vec<u8> {
         batches.iter().flat_map(|batch| batch.bytes().to_vec()).collect()

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
     use crate::mirror::{
         batches::filler,
-        sim::{data, rewritten},
+        tests::sim::{data, rewritten},
     };
 
     fn outcome(local: &[Batch], source: &[Batch]) -> (Option<i64>, Option<i64>) {

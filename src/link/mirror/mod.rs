@@ -8,9 +8,9 @@ mod bug;
 mod compare;
 mod driver;
 mod machine;
-#[cfg(test)]
-mod sim;
 mod stopping;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use bug::Bug;
 pub(crate) use driver::Mirrors;

@@ -7,8 +7,6 @@
 mod acl_rules;
 mod acls;
 mod configs;
-#[cfg(test)]
-mod fixtures;
 mod groups;
 mod offset_rules;
 mod offsets;

@@ -124,10 +124,8 @@ pub(super) fn is_empty_group(group: &GroupListing) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::fixtures::{filter, group, mirror, topic_id, view},
-        *,
-    };
+    use super::*;
+    use crate::sync::tests::fixtures::{filter, group, mirror, topic_id, view};
 
     fn names(spec: &LinkSpec) -> Vec<String> {
         let view = view(&["orders", "_schemas", "_confluent-x", "__ottla_audit", "registry"], 1);

@@ -325,10 +325,8 @@ fn missing_rights(topic: &Selected, granted: i32) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::fixtures::{filter, view},
-        *,
-    };
+    use super::*;
+    use crate::sync::tests::fixtures::{filter, view};
 
     #[test]
     fn each_expected_topic_that_is_missing_has_a_warning() {

@@ -219,7 +219,8 @@ impl Truncations {
 mod tests {
     use ottla_core::base::{LeaderEpoch, Offset};
 
-    use super::{super::fixtures::mirror, *};
+    use super::*;
+    use crate::sync::tests::fixtures::mirror;
 
     #[test]
     fn a_truncation_makes_only_the_offsets_that_precede_it_suspect() {

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
     use crate::{
         state::SchemaRequest,
-        testing::{Fixture, caller},
+        tests::support::{Fixture, caller},
     };
 
     #[tokio::test]

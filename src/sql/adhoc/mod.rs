@@ -36,12 +36,8 @@ mod reader;
 mod rewrite;
 mod sampled;
 mod scan;
-#[cfg(test)]
-mod servers;
 mod session;
 mod skipped;
-#[cfg(test)]
-mod standard;
 mod tables;
 #[cfg(test)]
 mod tests;

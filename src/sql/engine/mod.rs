@@ -31,13 +31,11 @@ mod print;
 mod properties;
 mod query;
 mod reconciler;
-#[cfg(test)]
-pub(crate) mod servers;
 mod session;
 mod state;
 mod subjects;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod threads;
 mod topics;
 mod transient;

@@ -9,8 +9,6 @@ mod copying;
 mod decoder;
 mod delimited;
 mod encoder;
-#[cfg(test)]
-mod exactness;
 mod headers;
 pub(crate) mod json;
 mod kafka;
@@ -21,8 +19,6 @@ mod records;
 mod registry;
 mod removals;
 mod scalar;
-#[cfg(test)]
-mod servers;
 #[cfg(test)]
 mod tests;
 mod timestamp;

@@ -7,8 +7,6 @@
 mod aggregate;
 mod cache;
 mod coalesce;
-#[cfg(test)]
-mod driver;
 mod foreign_key;
 mod join;
 mod memory_store;
@@ -24,9 +22,9 @@ mod task;
 mod tests;
 mod timeline;
 
-#[cfg(test)]
-pub(crate) use driver::Driver;
 pub(crate) use memory_store::MemoryStore;
 pub(crate) use pipeline::{Batch, Sink};
 pub(crate) use sweep::Sweep;
 pub(crate) use task::{Options, Task, is_stateful};
+#[cfg(test)]
+pub(crate) use tests::driver::Driver;

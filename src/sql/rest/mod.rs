@@ -11,8 +11,6 @@ mod error;
 mod inserts;
 mod request;
 mod rows;
-#[cfg(test)]
-mod servers;
 mod statements;
 mod statistics;
 mod status;

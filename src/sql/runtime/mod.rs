@@ -23,14 +23,12 @@ mod provision;
 mod query;
 mod restores;
 mod run;
-#[cfg(test)]
-mod servers;
-#[cfg(test)]
-mod simulation;
 mod statistics;
 mod status;
 mod supervisor;
 mod tasks;
+#[cfg(test)]
+mod tests;
 mod transient;
 mod writer;
 

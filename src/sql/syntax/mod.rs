@@ -31,8 +31,6 @@
 
 mod connectors;
 mod expressions;
-#[cfg(test)]
-pub(crate) mod golden;
 mod lexer;
 mod lines;
 mod parser;
@@ -40,7 +38,7 @@ mod print;
 mod queries;
 mod statements;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod tree;
 mod types;
 mod variables;

@@ -16,7 +16,7 @@ from topics import payload, read, read_until
 from workers import JSON_CONVERTER, Config
 
 # The Rust tests compare the snapshot with the stream for the same samples.
-SAMPLES = HERE.parents[2] / "src/connect/cdc/mysql/types/servers"
+SAMPLES = HERE.parents[2] / "src/connect/cdc/mysql/types/tests/servers"
 TABLES = """CREATE TABLE items (id INT PRIMARY KEY, name VARCHAR(20) NOT NULL, note TEXT);
 CREATE TABLE pairs (a INT, b VARCHAR(5), n INT, PRIMARY KEY (b, a));
 CREATE TABLE no_key (n INT);

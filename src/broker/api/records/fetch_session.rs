@@ -387,7 +387,7 @@ mod tests {
     use kafka_protocol::messages::fetch_request::ForgottenTopic;
 
     use super::*;
-    use crate::records::fetch_tests::request;
+    use crate::records::tests::fetch::request;
 
     const LIMITS: Limits =
         Limits { slots: 2, partitions: 9, connection_partitions: 3, eviction_ms: 1_000 };

@@ -4,12 +4,8 @@ pub(super) mod delete_records;
 pub(super) mod fetch;
 pub(super) mod fetch_poll;
 mod fetch_remote;
-#[cfg(test)]
-mod fetch_remote_tests;
 pub(super) mod fetch_session;
 pub(super) mod fetch_table;
-#[cfg(test)]
-mod fetch_tests;
 pub(super) mod leadership;
 pub(super) mod mirrors;
 pub(super) mod offsets;
@@ -17,6 +13,8 @@ pub(super) mod produce;
 pub(super) mod produce_transaction;
 pub(super) mod producer_budget;
 pub(super) mod schema_validation;
+#[cfg(test)]
+mod tests;
 pub(super) mod timestamps;
 pub(super) mod topics;
 pub mod traffic;

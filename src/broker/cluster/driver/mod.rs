@@ -17,8 +17,6 @@
 //! Must not: decide anything itself, or answer before what the answer says is applied here.
 
 #[cfg(test)]
-mod cluster_tests;
-#[cfg(test)]
 mod tests;
 
 use std::{

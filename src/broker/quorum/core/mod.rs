@@ -23,8 +23,6 @@ mod bug;
 mod evidence;
 mod extension;
 mod history;
-#[cfg(test)]
-mod hostile_tests;
 mod inbound;
 mod large_appends;
 mod members;

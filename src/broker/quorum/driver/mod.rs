@@ -19,8 +19,6 @@ mod transfer;
 mod turn;
 
 #[cfg(test)]
-mod cluster_tests;
-#[cfg(test)]
 mod tests;
 
 use std::{

@@ -22,13 +22,7 @@ mod rocks_verify;
 mod synced;
 
 #[cfg(test)]
-mod conformance;
-#[cfg(test)]
-mod damage_tests;
-#[cfg(test)]
-mod mounts;
-#[cfg(test)]
-pub(super) mod recorded;
+pub(crate) mod tests;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState};

@@ -31,8 +31,6 @@ mod pace;
 mod registration;
 mod slow_replicas;
 #[cfg(test)]
-mod slow_tests;
-#[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};

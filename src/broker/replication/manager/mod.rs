@@ -6,11 +6,11 @@ pub(super) mod log_reports;
 pub(super) mod moves;
 mod overdue;
 pub(super) mod reconcile;
-#[cfg(test)]
-mod reconcile_tests;
 pub(super) mod replacement;
 pub(super) mod replicas;
 pub(super) mod strays;
+#[cfg(test)]
+mod tests;
 pub(super) mod topic_configs;
 
 use std::{

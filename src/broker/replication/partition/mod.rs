@@ -15,8 +15,6 @@
 mod append;
 mod arrivals;
 mod deletion;
-#[cfg(test)]
-mod deletion_tests;
 mod exchange;
 mod fetch;
 mod flush;
@@ -25,8 +23,6 @@ mod history;
 mod leading;
 mod lost_tail;
 mod mirror;
-#[cfg(test)]
-mod mirror_tests;
 mod rebuild;
 mod remote;
 mod restore;
@@ -36,10 +32,6 @@ mod standing;
 #[cfg(test)]
 mod tests;
 mod tiering;
-#[cfg(test)]
-mod tiering_tests;
-#[cfg(test)]
-mod transaction_tests;
 
 mod transactions;
 

@@ -15,8 +15,6 @@ mod cipher;
 mod codec;
 mod edit;
 mod follower;
-#[cfg(test)]
-mod format_tests;
 mod garbage;
 mod keys;
 mod load;
@@ -27,12 +25,12 @@ mod read_back;
 mod rebuild;
 mod replica;
 mod retention;
-#[cfg(test)]
-mod simulation;
 mod splice;
 mod status;
 mod surplus;
 mod tail;
+#[cfg(test)]
+mod tests;
 
 pub use action::{Action, Depth, Inputs, Outcome, Upload, Wait};
 pub use archiver::Archiver;

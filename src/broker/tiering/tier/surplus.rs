@@ -81,7 +81,7 @@ mod tests {
     use ottla_core::base::PartitionIndex;
 
     use super::*;
-    use crate::tier::format_tests::PLACE;
+    use crate::tier::tests::format::PLACE;
 
     /// Segments of 10 records and 100 bytes. The last one is active.
     fn replica(index: i32, written_ms: &[i64]) -> (TopicPartition, Vec<Span>) {

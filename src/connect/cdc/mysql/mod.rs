@@ -17,8 +17,6 @@ mod repairs;
 mod roster;
 mod schema_changes;
 mod server;
-#[cfg(test)]
-mod servers;
 mod settings;
 mod signals;
 mod snapshot;
@@ -26,6 +24,8 @@ mod stamp;
 mod stream;
 mod table;
 mod task;
+#[cfg(test)]
+mod tests;
 mod types;
 mod unrepaired;
 mod validate;

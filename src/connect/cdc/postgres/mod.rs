@@ -19,8 +19,6 @@ mod pgoutput;
 mod pins;
 mod position;
 mod reading;
-#[cfg(test)]
-mod servers;
 mod settings;
 mod setup;
 mod signal;
@@ -29,6 +27,8 @@ mod snapshot;
 mod stream;
 mod table;
 mod task;
+#[cfg(test)]
+mod tests;
 mod types;
 mod validate;
 mod watch;

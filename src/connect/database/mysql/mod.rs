@@ -10,8 +10,6 @@ mod handshake;
 mod packets;
 mod quote;
 mod row;
-#[cfg(test)]
-mod servers;
 mod settings;
 #[cfg(any(test, feature = "testing"))]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]

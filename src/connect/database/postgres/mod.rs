@@ -4,8 +4,6 @@ pub mod calendar;
 mod client;
 mod error;
 mod quote;
-#[cfg(test)]
-mod servers;
 mod settings;
 mod stream;
 #[cfg(any(test, feature = "testing"))]

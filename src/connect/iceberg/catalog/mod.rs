@@ -5,8 +5,6 @@ mod directory;
 mod glue;
 mod properties;
 mod rest;
-#[cfg(test)]
-mod servers;
 mod storage;
 mod table;
 #[cfg(test)]

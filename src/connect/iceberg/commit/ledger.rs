@@ -423,7 +423,7 @@ fn damaged(key: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commit::fixtures::{properties, source};
+    use crate::commit::tests::fixtures::{properties, source};
 
     #[test]
     fn an_epoch_is_stored_beside_its_offset_and_applies_only_to_it() {

@@ -4,17 +4,15 @@
 //! has the proof.
 
 mod files;
-#[cfg(test)]
-pub(super) mod fixtures;
 mod handover;
 mod ledger;
 mod output;
 mod repair;
 mod rewrite;
-#[cfg(test)]
-mod simulation;
 mod snapshot;
 mod staging;
+#[cfg(test)]
+pub(crate) mod tests;
 mod writer;
 
 pub(super) use self::{

@@ -114,7 +114,7 @@ impl<'a> Announcement<'a> {
 mod tests {
     use super::*;
     use crate::{
-        commit::fixtures::schema,
+        commit::tests::fixtures::schema,
         spec::{Literal, PartitionSpec},
     };
 

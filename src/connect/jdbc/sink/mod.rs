@@ -28,13 +28,13 @@ mod problems;
 mod progress;
 mod repair;
 mod row;
-#[cfg(test)]
-mod servers;
 mod source;
 mod statement;
 mod table;
 mod targets;
 mod task;
+#[cfg(test)]
+mod tests;
 mod values;
 mod widening;
 mod witness;

@@ -7,10 +7,10 @@ mod horizon;
 mod options;
 mod position;
 mod query;
-#[cfg(test)]
-mod servers;
 mod tables;
 mod task;
+#[cfg(test)]
+mod tests;
 
 use futures::future::BoxFuture;
 use ottla_connect_api::{

@@ -19,12 +19,8 @@ mod leader;
 mod losses;
 mod pins;
 mod publisher;
-#[cfg(test)]
-mod servers;
 mod settings;
 mod shared;
-#[cfg(test)]
-mod simulation;
 mod state;
 mod statuses;
 mod supervisor;

@@ -402,7 +402,7 @@ fn replacement(class: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::testing::{Probe, catalog, environment, raw};
+    use crate::task::tests::support::{Probe, catalog, environment, raw};
 
     const SOURCE: &str = "name=n connector.class=ListSource";
     const SINK: &str = "name=n connector.class=ListSink";

@@ -61,7 +61,7 @@ mod tests {
     use ottla_connect_plugins::catalog;
 
     use super::*;
-    use crate::task::testing::raw;
+    use crate::task::tests::support::raw;
 
     #[test]
     fn only_a_connector_of_the_last_release_retains_the_defaults_of_its_schemas() {

@@ -38,7 +38,7 @@ pub(super) fn is_lenient(catalog: &Catalog, config: &RawConfig, name: &str) -> b
 mod tests {
     use crate::task::{
         Checked, check,
-        testing::{environment, raw},
+        tests::support::{environment, raw},
     };
 
     const BASE: &str = "name=n connector.class=PostgresConnector topic.prefix=p \

@@ -7,8 +7,6 @@
 mod check;
 mod defaults;
 mod detached;
-#[cfg(test)]
-mod examples;
 mod findings;
 mod keys;
 mod lenient;
@@ -16,14 +14,12 @@ mod metrics;
 mod offset_requests;
 mod overrides;
 mod pipeline;
-#[cfg(test)]
-mod servers;
 mod sink;
 mod source;
 mod stamp;
 mod supervisor;
 #[cfg(test)]
-mod testing;
+mod tests;
 mod unchanged;
 
 use std::{

@@ -14,9 +14,6 @@
 mod table;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-#[expect(dead_code, reason = "tests/decode_memory.rs uses all of it")]
-mod writer;
 
 use kafka_protocol::messages::ApiKey;
 use table::{Field, Kind, Message};

@@ -9,8 +9,6 @@
 #![cfg_attr(doc, doc = include_str!("authorizer.md"))]
 
 mod authorizer;
-#[cfg(test)]
-mod benchmark;
 mod caller;
 mod filter;
 mod hosts;

@@ -118,7 +118,7 @@ fn lower(known: Option<Offset>, other: Offset) -> Offset {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mirror::sim::data;
+    use crate::mirror::tests::sim::data;
 
     #[test]
     fn a_divergence_in_a_huge_log_is_found_in_few_fetches() {

@@ -1,6 +1,7 @@
 //! Whole rounds, with real clients and in virtual time.
 
 mod broker;
+pub(crate) mod fixtures;
 mod group_types;
 mod node;
 
@@ -16,11 +17,9 @@ use ottla_core::{
 };
 
 use self::{broker::Topic, node::Node};
-use super::{
-    fixtures::{acl, topic_id},
-    *,
-};
+use super::*;
 use crate::{admin::Admin, mirror::Mirrors};
+use fixtures::{acl, topic_id};
 
 const LINK: LinkId = LinkId(1);
 const INTERVAL: Duration = Duration::from_secs(5);

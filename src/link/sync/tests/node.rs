@@ -26,8 +26,9 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    super::{PartitionStates, fixtures},
+    super::PartitionStates,
     broker::{self, Broker, Topic},
+    fixtures,
 };
 
 #[derive(Debug)]

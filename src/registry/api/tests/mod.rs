@@ -11,7 +11,7 @@ mod subjects;
 use ottla_core::security::Operation;
 use serde_json::{Value, json};
 
-use crate::testing::{Fixture, TestServer, serve};
+use crate::tests::support::{Fixture, TestServer, serve};
 
 const EXTENDED: &str = "confluent-accept-unknown-properties: true";
 

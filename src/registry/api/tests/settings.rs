@@ -150,7 +150,11 @@ async fn a_setting_is_stored_cleared_or_rejected() {
     assert_eq!(api.ok("PUT /config/s", all.clone()).await, all);
     let mut expected = with(all.clone(), "compatibilityLevel", json!("BACKWARD"));
     api.ok("PUT /config/s", json!({ "compatibility": "FULL" })).await;
-    api.fixture.catalog.set_level(&crate::testing::caller(), "s".into(), None).await.unwrap();
+    api.fixture
+        .catalog
+        .set_level(&crate::tests::support::caller(), "s".into(), None)
+        .await
+        .unwrap();
     assert_eq!(api.get("/config/s").await, expected);
     api.ok("PUT /config/s", json!({ "compatibility": "FULL" })).await;
     for name in

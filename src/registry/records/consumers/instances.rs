@@ -190,7 +190,7 @@ mod tests {
     use super::*;
     use crate::{
         records::{consumers::settings::Settings, memory::Memory},
-        testing::{FakeHost, caller},
+        tests::support::{FakeHost, caller},
     };
 
     fn key(user: &str, name: usize) -> Key {

@@ -12,7 +12,7 @@ use crate::{
         Error, Event, RejectedAt, Row, TableFunctions, Value, Window, WindowKind, Windowing,
         plan::Node,
     },
-    operators::{Driver, MemoryStore, Options, Task, driver::Collected},
+    operators::{Driver, MemoryStore, Options, Task, tests::driver::Collected},
 };
 
 /// A topology, its records, and its updates.

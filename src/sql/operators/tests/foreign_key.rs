@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     model::{Event, Row, Value},
-    operators::{MemoryStore, Options, Task, driver::Collected},
+    operators::{MemoryStore, Options, Task, tests::driver::Collected},
 };
 
 const KEYS: [&str; 3] = ["a", "b", "c"];

@@ -2,6 +2,7 @@
 
 mod bounds;
 mod cases;
+pub(crate) mod driver;
 mod examples;
 mod fixtures;
 mod foreign_key;

@@ -19,8 +19,6 @@ mod acknowledge;
 mod acquire;
 mod backlog;
 mod receipts;
-#[cfg(test)]
-mod simulation;
 mod spans;
 #[cfg(test)]
 mod tests;

@@ -77,7 +77,7 @@ mod tests {
     use ottla_core::base::LeaderEpoch;
 
     use super::*;
-    use crate::tier::{Fence, Shape, archiver::commit::Commit, format_tests::PLACE};
+    use crate::tier::{Fence, Shape, archiver::commit::Commit, tests::format::PLACE};
 
     #[test]
     #[should_panic(expected = "never written over a higher fence")]

@@ -13,9 +13,9 @@ mod decimal;
 mod json;
 mod modes;
 mod schema;
-#[cfg(test)]
-mod servers;
 mod temporal;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use catalog::{Catalog, Definition};
 pub(crate) use codec::{Codec, Inexact};

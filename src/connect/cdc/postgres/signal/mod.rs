@@ -6,9 +6,9 @@
 
 mod reader;
 mod scan;
-#[cfg(test)]
-mod simulation;
 mod table;
+#[cfg(test)]
+mod tests;
 mod window;
 
 use std::{sync::Arc, time::Duration};

@@ -2,12 +2,12 @@
 
 mod access;
 mod azure;
-#[cfg(test)]
-mod azurite;
 mod gcs;
 mod local;
 mod objects;
 mod s3;
+#[cfg(test)]
+mod tests;
 
 use std::ops::Range;
 

@@ -12,7 +12,7 @@ pub(super) mod output;
 mod outputs;
 mod repairs;
 #[cfg(test)]
-mod simulation;
+mod tests;
 mod topics;
 
 use std::{sync::Arc, time::Duration};

@@ -207,7 +207,7 @@ impl Topics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::testing::raw;
+    use crate::task::tests::support::raw;
 
     fn groups(keys: &str) -> Groups {
         let config = raw(&format!("name=n connector.class=c {keys}"));

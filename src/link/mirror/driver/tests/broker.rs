@@ -27,7 +27,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::mirror::sim::Log;
+use crate::mirror::tests::sim::Log;
 
 #[derive(Debug, Default)]
 pub(super) struct State {

@@ -20,7 +20,7 @@ use self::{broker::Broker, node::Node};
 use super::Mirrors;
 use crate::{
     environment::Environment,
-    mirror::sim::{Entry, Log, data, produced},
+    mirror::tests::sim::{Entry, Log, data, produced},
 };
 
 const LINK: LinkId = LinkId(1);

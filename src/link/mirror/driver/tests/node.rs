@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::mirror::sim::{Entry, Log};
+use crate::mirror::tests::sim::{Entry, Log};
 
 #[derive(Debug)]
 pub(super) struct Node {

@@ -11,8 +11,6 @@
 mod arrays;
 mod combined;
 mod objects;
-#[cfg(test)]
-mod properties;
 mod scalars;
 #[cfg(test)]
 mod tests;

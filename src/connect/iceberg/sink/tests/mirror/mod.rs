@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::{
     catalog::Table,
-    commit::{Edit, Plan, Source, TableWriter, Work, fixtures::source},
+    commit::{Edit, Plan, Source, TableWriter, Work, tests::fixtures::source},
     rows::{Formats, Leaf, Listing, Reader, cells},
     sink::Tables,
     spec::{Content, DataFile, MAIN, Snapshot},

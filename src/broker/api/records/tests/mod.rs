@@ -1,0 +1,2 @@
+pub(crate) mod fetch;
+mod fetch_remote;

@@ -1,0 +1,4 @@
+mod conformance;
+mod damage;
+mod mounts;
+pub(crate) mod recorded;

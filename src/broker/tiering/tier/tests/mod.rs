@@ -1,0 +1,2 @@
+pub(crate) mod format;
+mod simulation;

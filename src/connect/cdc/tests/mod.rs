@@ -1,0 +1,2 @@
+pub(crate) mod converted;
+pub(crate) mod support;

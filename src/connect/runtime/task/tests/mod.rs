@@ -1,0 +1,3 @@
+mod examples;
+mod servers;
+pub(crate) mod support;
