@@ -7,13 +7,14 @@ use kafka_protocol::{
     messages::{ApiKey, ProduceRequest},
     protocol::{HeaderVersion, Message, StrBytes, VersionRange},
 };
+use ottla_core::base::varint;
 
 use super::{
     error::ClientError,
     network::{codec, connection::Frame},
     records::{Body, HEADER_BYTES, Writer},
 };
-use crate::{base::TopicId, protocol::frame::put_uvarint};
+use crate::base::TopicId;
 
 /// How many replicas have to have a batch before it counts as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +115,7 @@ pub(crate) fn encode_for(
             piece.put_i32(batch.partition);
             let size = HEADER_BYTES + batch.body.len();
             if flexible {
-                put_uvarint(&mut piece, u32::try_from(size + 1).unwrap_or(u32::MAX));
+                varint::write(&mut piece, size as u64 + 1);
             } else {
                 piece.put_u32(u32::try_from(size).unwrap_or(u32::MAX));
             }
@@ -154,7 +155,7 @@ pub(crate) fn encode_for(
 
 fn put_count(out: &mut BytesMut, count: usize, flexible: bool) {
     if flexible {
-        put_uvarint(out, u32::try_from(count + 1).unwrap_or(u32::MAX));
+        varint::write(out, count as u64 + 1);
     } else {
         out.put_u32(u32::try_from(count).unwrap_or(u32::MAX));
     }
@@ -162,7 +163,7 @@ fn put_count(out: &mut BytesMut, count: usize, flexible: bool) {
 
 fn put_name(out: &mut BytesMut, name: &str, flexible: bool) {
     if flexible {
-        put_uvarint(out, u32::try_from(name.len() + 1).unwrap_or(u32::MAX));
+        varint::write(out, name.len() as u64 + 1);
     } else {
         out.put_u16(u16::try_from(name.len()).unwrap_or(u16::MAX));
     }

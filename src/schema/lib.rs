@@ -7,7 +7,6 @@ pub mod format;
 pub mod json;
 pub mod quoted;
 pub mod subject;
-pub mod varint;
 pub mod wire;
 
 pub use format::{

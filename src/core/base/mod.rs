@@ -24,6 +24,7 @@ mod runtimes;
 mod sharded;
 mod shell;
 pub mod text;
+pub mod varint;
 
 pub use address::host_port;
 pub use blocking::{Blocking, BlockingStopped, FurtherDelay, PoolStall};

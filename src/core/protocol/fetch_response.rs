@@ -14,11 +14,8 @@ use kafka_protocol::{
 };
 use uuid::Uuid;
 
-use super::{
-    api::{EncodeError, put_response_header},
-    frame::put_uvarint,
-};
-use crate::protocol::messages::ApiKey;
+use super::api::{EncodeError, put_response_header};
+use crate::{base::varint, protocol::messages::ApiKey};
 
 /// The encoded size of a partition without records, aborted transactions and tagged fields.
 const PARTITION_BYTES: usize = 42;
@@ -222,7 +219,7 @@ impl<R: RecordSource> Encoder<R> {
             data.current_leader != Default::default(),
             data.snapshot_id != Default::default(),
         ];
-        put_uvarint(&mut self.buffer, set.iter().filter(|set| **set).count() as u32);
+        varint::write(&mut self.buffer, set.iter().filter(|set| **set).count() as u64);
         if set[0] {
             self.tagged(0, &data.diverging_epoch)?;
         }
@@ -239,8 +236,8 @@ impl<R: RecordSource> Encoder<R> {
         let codec = EncodeError::codec(ApiKey::Fetch, self.version);
         let mut encoded = BytesMut::new();
         value.encode(&mut encoded, self.version).map_err(codec)?;
-        put_uvarint(&mut self.buffer, tag);
-        put_uvarint(&mut self.buffer, encoded.len() as u32);
+        varint::write(&mut self.buffer, tag.into());
+        varint::write(&mut self.buffer, encoded.len() as u64);
         self.buffer.put_slice(&encoded);
         Ok(())
     }
@@ -251,15 +248,15 @@ impl<R: RecordSource> Encoder<R> {
             return Ok(());
         }
         let mut encoded = BytesMut::new();
-        put_uvarint(&mut encoded, endpoints.len() as u32 + 1);
+        varint::write(&mut encoded, endpoints.len() as u64 + 1);
         for endpoint in endpoints {
             endpoint
                 .encode(&mut encoded, self.version)
                 .map_err(EncodeError::codec(ApiKey::Fetch, self.version))?;
         }
-        put_uvarint(&mut self.buffer, 1);
-        put_uvarint(&mut self.buffer, 0);
-        put_uvarint(&mut self.buffer, encoded.len() as u32);
+        varint::write(&mut self.buffer, 1);
+        varint::write(&mut self.buffer, 0);
+        varint::write(&mut self.buffer, encoded.len() as u64);
         self.buffer.put_slice(&encoded);
         Ok(())
     }
@@ -267,7 +264,7 @@ impl<R: RecordSource> Encoder<R> {
     /// An array's or byte string's length.
     fn length(&mut self, length: usize) {
         if self.is_flexible() {
-            put_uvarint(&mut self.buffer, length as u32 + 1);
+            varint::write(&mut self.buffer, length as u64 + 1);
         } else {
             self.buffer.put_i32(length as i32);
         }

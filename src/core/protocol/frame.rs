@@ -124,15 +124,6 @@ impl Decoder {
     }
 }
 
-/// Appends an unsigned varint, as flexible versions write lengths and counts.
-pub fn put_uvarint(out: &mut BytesMut, mut value: u32) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value as u8);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

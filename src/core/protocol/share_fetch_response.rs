@@ -10,9 +10,10 @@ use kafka_protocol::{
 use super::{
     api::{EncodeError, put_response_header},
     fetch_response::{Part, RecordSource},
-    frame::{LENGTH_BYTES, put_uvarint},
+    frame::LENGTH_BYTES,
     generated::ShareFetchResponse,
 };
+use crate::base::varint;
 
 /// The version that nested structs are encoded in. The crate has no other, and they have not changed.
 const NESTED_VERSION: i16 = 1;
@@ -99,7 +100,7 @@ fn put_structs(out: &mut BytesMut, items: &[impl Encodable]) -> anyhow::Result<(
 
 /// A length that does not fit makes the frame too large.
 fn put_length(out: &mut BytesMut, length: usize) {
-    put_uvarint(out, u32::try_from(length + 1).unwrap_or(u32::MAX));
+    varint::write(out, length as u64 + 1);
 }
 
 #[cfg(test)]

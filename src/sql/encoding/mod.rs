@@ -8,6 +8,7 @@ mod reader;
 
 use bytes::Bytes;
 use ottla_client::Header;
+use ottla_core::base::varint;
 pub(crate) use reader::Reader;
 
 use crate::model::{Event, Headers, Result, Row, Value, Window};
@@ -113,7 +114,7 @@ pub(crate) fn write_headers(headers: &[Header], out: &mut Vec<u8>) {
         return;
     }
     out.push(VERSION);
-    write_unsigned(2 * headers.len() as u64, out);
+    varint::write(out, 2 * headers.len() as u64);
     for Header { name, value } in headers {
         write_bytes(tag::STRING, name.as_bytes(), out);
         match value {
@@ -157,25 +158,17 @@ pub(crate) fn write_ordered(number: i64, out: &mut Vec<u8>) {
 
 /// Appends a zigzag varint. [`Reader::signed`] reads it.
 pub(crate) fn write_signed(number: i64, out: &mut Vec<u8>) {
-    write_unsigned(((number << 1) ^ (number >> 63)).cast_unsigned(), out);
-}
-
-fn write_unsigned(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+    varint::write_long(out, number);
 }
 
 fn write_bytes(tag: u8, bytes: &[u8], out: &mut Vec<u8>) {
     out.push(tag);
-    write_unsigned(bytes.len() as u64, out);
+    varint::write(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
 fn write_values<const IS_KEY: bool>(values: &[Value], out: &mut Vec<u8>) {
-    write_unsigned(values.len() as u64, out);
+    varint::write(out, values.len() as u64);
     for value in values {
         write_value::<IS_KEY>(value, out);
     }
@@ -200,8 +193,8 @@ fn write_value<const IS_KEY: bool>(value: &Value, out: &mut Vec<u8>) {
         Value::Decimal { unscaled, scale } => {
             let zigzag = ((unscaled << 1) ^ (unscaled >> 127)).cast_unsigned();
             out.extend_from_slice(&[tag::DECIMAL, *scale]);
-            write_unsigned(zigzag as u64, out);
-            write_unsigned((zigzag >> 64) as u64, out);
+            varint::write(out, zigzag as u64);
+            varint::write(out, (zigzag >> 64) as u64);
         }
         Value::String(text) => write_bytes(tag::STRING, text.as_bytes(), out),
         Value::Bytes(data) => write_bytes(tag::BYTES, data, out),
@@ -226,7 +219,7 @@ fn write_map<const IS_KEY: bool>(entries: &[(Value, Value)], out: &mut Vec<u8>) 
         write_value::<IS_KEY>(value, out);
     };
     out.push(tag::MAP);
-    write_unsigned(entries.len() as u64, out);
+    varint::write(out, entries.len() as u64);
     if IS_KEY {
         let mut encoded = vec![Vec::new(); entries.len()];
         entries.iter().zip(&mut encoded).for_each(|(entry, out)| write_entry(entry, out));

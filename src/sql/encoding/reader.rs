@@ -1,5 +1,7 @@
 //! Decodes the internal encoding. The bytes come from topics, so they are untrusted.
 
+use ottla_core::base::varint::{self, Malformed};
+
 use super::{VERSION, tag};
 use crate::model::{Error, Result, Row, Value, limits};
 
@@ -52,8 +54,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn signed(&mut self) -> Result<i64> {
-        let zigzag = self.unsigned()?;
-        Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
+        self.unsigned().map(varint::unzigzag)
     }
 
     pub(crate) fn row(&mut self) -> Result<Row> {
@@ -73,15 +74,10 @@ impl<'a> Reader<'a> {
     }
 
     fn unsigned(&mut self) -> Result<u64> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok(number);
-            }
-        }
-        Err(corrupt("a varint is too long"))
+        varint::read(&mut self.rest).map_err(|cause| match cause {
+            Malformed::Truncated => truncated(),
+            Malformed::TooLong => corrupt("a varint is too long"),
+        })
     }
 
     fn integer(&mut self) -> Result<i32> {

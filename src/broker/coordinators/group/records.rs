@@ -8,7 +8,10 @@
 use std::str;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use ottla_core::{base::TopicId, protocol::tags};
+use ottla_core::{
+    base::{TopicId, varint},
+    protocol::tags,
+};
 use ottla_limits::budget::Owner;
 use uuid::Uuid;
 
@@ -95,7 +98,7 @@ fn encode_flexible_offset(offset: &CommittedOffset, topic: TopicId) -> Bytes {
     value.put_i16(FIRST_FLEXIBLE_VALUE);
     value.put_i64(offset.offset);
     value.put_i32(offset.leader_epoch);
-    put_varint(&mut value, offset.metadata.len() + 1);
+    varint::write(&mut value, offset.metadata.len() as u64 + 1);
     value.put_slice(offset.metadata.as_bytes());
     value.put_i64(offset.commit_timestamp_ms);
     let expires = offset.expire_timestamp_ms;
@@ -191,7 +194,7 @@ fn encode_flexible_group(group: &GroupMetadata, owner: [u8; 8]) -> Bytes {
     put_compact_string(&mut value, group.protocol.as_ref());
     put_compact_string(&mut value, group.leader.as_ref());
     value.put_i64(group.state_timestamp_ms);
-    put_varint(&mut value, group.members.len() + 1);
+    varint::write(&mut value, group.members.len() as u64 + 1);
     for member in &group.members {
         put_compact_string(&mut value, Some(&member.id));
         put_compact_string(&mut value, member.instance.as_ref());
@@ -201,9 +204,9 @@ fn encode_flexible_group(group: &GroupMetadata, owner: [u8; 8]) -> Bytes {
         value.put_i32(member.session_timeout_ms);
         put_compact_bytes(&mut value, &member.subscription);
         put_compact_bytes(&mut value, &member.assignment);
-        put_varint(&mut value, 0);
+        varint::write(&mut value, 0);
     }
-    put_varint(&mut value, 1);
+    varint::write(&mut value, 1);
     put_tagged_field(&mut value, OWNER_TAG, &owner);
     value.freeze()
 }
@@ -271,17 +274,9 @@ pub(super) fn put_string(buffer: &mut BytesMut, text: &str) {
     buffer.put_slice(text.as_bytes());
 }
 
-pub(super) fn put_varint(buffer: &mut impl BufMut, mut number: usize) {
-    while number >= 0x80 {
-        buffer.put_u8((number & 0x7f) as u8 | 0x80);
-        number >>= 7;
-    }
-    buffer.put_u8(number as u8);
-}
-
 pub(super) fn put_tagged_field(buffer: &mut impl BufMut, tag: u32, field: &[u8]) {
-    put_varint(buffer, tag as usize);
-    put_varint(buffer, field.len());
+    varint::write(buffer, tag.into());
+    varint::write(buffer, field.len() as u64);
     buffer.put_slice(field);
 }
 
@@ -293,7 +288,7 @@ fn put_compact_string(buffer: &mut BytesMut, text: Option<&Str>) {
 }
 
 fn put_compact_bytes(buffer: &mut BytesMut, bytes: &[u8]) {
-    put_varint(buffer, bytes.len() + 1);
+    varint::write(buffer, bytes.len() as u64 + 1);
     buffer.put_slice(bytes);
 }
 
@@ -340,15 +335,7 @@ impl Reader {
     }
 
     pub(super) fn varint(&mut self) -> Result<u32, ReplayError> {
-        let mut number = 0;
-        for shift in (0..35).step_by(7) {
-            let byte = self.bytes.try_get_u8().map_err(|_| ReplayError::Malformed)?;
-            number |= u32::from(byte & 0x7f).checked_shl(shift).unwrap_or(0);
-            if byte & 0x80 == 0 {
-                return Ok(number);
-            }
-        }
-        Err(ReplayError::Malformed)
+        varint::read_u32(&mut self.bytes).map_err(|_| ReplayError::Malformed)
     }
 
     /// The length that a compact encoding has as one more, with 0 for null.

@@ -1,7 +1,10 @@
 //! Kafka's `TransactionLogKey` (version 0) and `TransactionLogValue` (version 1).
 
 use bytes::{Buf as _, BufMut as _};
-use ottla_core::{base::ProducerId, protocol::tags};
+use ottla_core::{
+    base::{ProducerId, varint},
+    protocol::tags,
+};
 use ottla_limits::budget::Owner;
 
 use super::{Entry, Id, Partitions, Producer, Protocol, State};
@@ -40,11 +43,11 @@ fn encode_value(entry: &Entry) -> Vec<u8> {
         if entry.state == State::Empty { 0 } else { entry.partitions.len() + 1 },
     );
     for (topic, indexes) in &entry.partitions {
-        put_varint(&mut value, topic.len() + 1);
+        varint::write(&mut value, topic.len() as u64 + 1);
         value.put_slice(topic.as_bytes());
-        put_varint(&mut value, indexes.len() + 1);
+        varint::write(&mut value, indexes.len() as u64 + 1);
         indexes.iter().for_each(|index| value.put_i32(*index));
-        put_varint(&mut value, 0);
+        varint::write(&mut value, 0);
     }
     value.put_i64(entry.updated_ms);
     value.put_i64(entry.started_ms);
@@ -55,18 +58,14 @@ fn encode_value(entry: &Entry) -> Vec<u8> {
         (PREVIOUS_PRODUCER_EPOCH, entry.previous.map(|it| it.epoch.0.to_be_bytes().to_vec())),
         (OWNER, entry.owner.stored().map(Vec::from)),
     ];
-    put_varint(&mut value, tagged.iter().filter(|(_, field)| field.is_some()).count());
+    varint::write(&mut value, tagged.iter().filter(|(_, field)| field.is_some()).count() as u64);
     for (tag, field) in tagged {
         let Some(field) = field else { continue };
-        put_varint(&mut value, tag);
-        put_varint(&mut value, field.len());
+        varint::write(&mut value, tag as u64);
+        varint::write(&mut value, field.len() as u64);
         value.put_slice(&field);
     }
     value
-}
-
-fn put_varint(buffer: &mut Vec<u8>, number: usize) {
-    prost::encoding::encode_varint(number as u64, buffer);
 }
 
 pub(super) fn decode(record: &Record) -> Result<(Id, Option<Entry>), ReplayError> {
@@ -89,10 +88,10 @@ fn decode_value(mut value: &[u8]) -> Option<Entry> {
     let timeout_ms = value.try_get_i32().ok()?;
     let state = *State::ALL.get(usize::from(value.try_get_u8().ok()?))?;
     let mut partitions = Partitions::new();
-    for _ in 1..varint(value)? {
-        let length = varint(value)?.checked_sub(1)?;
+    for _ in 1..unsigned(value)? {
+        let length = unsigned(value)?.checked_sub(1)?;
         let indexes = partitions.entry(text(value, length)?).or_default();
-        for _ in 1..varint(value)? {
+        for _ in 1..unsigned(value)? {
             indexes.insert(value.try_get_i32().ok()?);
         }
         tagged_fields(value)?;
@@ -124,8 +123,8 @@ fn decode_value(mut value: &[u8]) -> Option<Entry> {
     })
 }
 
-fn varint(bytes: &mut &[u8]) -> Option<usize> {
-    usize::try_from(prost::encoding::decode_varint(bytes).ok()?).ok()
+fn unsigned(bytes: &mut &[u8]) -> Option<usize> {
+    usize::try_from(varint::read(bytes).ok()?).ok()
 }
 
 fn text(bytes: &mut &[u8], length: usize) -> Option<Id> {
@@ -134,8 +133,8 @@ fn text(bytes: &mut &[u8], length: usize) -> Option<Id> {
 
 fn tagged_fields<'a>(bytes: &mut &'a [u8]) -> Option<Vec<(usize, &'a [u8])>> {
     let mut fields = Vec::new();
-    for _ in 0..varint(bytes)? {
-        let (tag, length) = (varint(bytes)?, varint(bytes)?);
+    for _ in 0..unsigned(bytes)? {
+        let (tag, length) = (unsigned(bytes)?, unsigned(bytes)?);
         fields.push((tag, bytes.split_off(..length)?));
     }
     Some(fields)

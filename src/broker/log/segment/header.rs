@@ -2,7 +2,10 @@
 //! a control batch holds.
 
 use bytes::Bytes;
-use ottla_core::protocol::batch::{BatchError, Header, varint};
+use ottla_core::{
+    base::varint,
+    protocol::batch::{BatchError, Header},
+};
 
 use crate::error::Damage;
 
@@ -80,7 +83,7 @@ impl<'a> Reader<'a> {
     }
 
     fn varint(&mut self) -> Option<i64> {
-        let (value, length) = varint::read_i64(self.0)?;
+        let (value, length) = varint::peek_long(self.0)?;
         self.take(length)?;
         Some(value)
     }

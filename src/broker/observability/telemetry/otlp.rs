@@ -7,6 +7,8 @@
 
 use std::{borrow::Cow, iter};
 
+use ottla_core::base::varint;
+
 /// The payload is not a `MetricsData` message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the payload is not an OpenTelemetry MetricsData message")]
@@ -186,28 +188,16 @@ impl<'a> Message<'a> {
 }
 
 fn read_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
-    let tag = read_varint(rest).filter(|tag| tag >> 3 != 0)?;
+    let tag = varint::read(rest).ok().filter(|tag| tag >> 3 != 0)?;
     let field = match tag & 7 {
-        0 => Field::Varint(read_varint(rest)?),
+        0 => Field::Varint(varint::read(rest).ok()?),
         1 => Field::Fixed64(u64::from_le_bytes(rest.split_off(..8)?.try_into().ok()?)),
         2 => {
-            let length = usize::try_from(read_varint(rest)?).ok()?;
+            let length = usize::try_from(varint::read(rest).ok()?).ok()?;
             Field::Bytes(rest.split_off(..length)?)
         }
         5 => rest.split_off(..4).map(|_| Field::Fixed32)?,
         _ => return None,
     };
     Some((tag >> 3, field))
-}
-
-fn read_varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *rest.split_off_first()?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(value);
-        }
-    }
-    None
 }

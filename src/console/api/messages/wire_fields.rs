@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use ottla_core::base::varint;
 use ottla_search::{hex, json::quote};
 
 const DEPTH: usize = 16;
@@ -20,14 +21,14 @@ fn message(mut data: &[u8], depth: usize, fields_left: &mut usize) -> Option<Str
     let mut fields = BTreeMap::<u64, Vec<String>>::new();
     while !data.is_empty() {
         *fields_left = fields_left.checked_sub(1)?;
-        let tag = varint(&mut data)?;
+        let tag = varint::read(&mut data).ok()?;
         let number = Some(tag >> 3).filter(|number| (1..1 << 29).contains(number))?;
         let value = match tag & 7 {
-            0 => varint(&mut data)?.to_string(),
+            0 => varint::read(&mut data).ok()?.to_string(),
             1 => u64::from_le_bytes(data.split_off(..8)?.try_into().ok()?).to_string(),
             5 => u32::from_le_bytes(data.split_off(..4)?.try_into().ok()?).to_string(),
             2 => {
-                let length = usize::try_from(varint(&mut data)?).ok()?;
+                let length = usize::try_from(varint::read(&mut data).ok()?).ok()?;
                 delimited(data.split_off(..length)?, depth, fields_left)
             }
             _ => return None,
@@ -48,12 +49,6 @@ fn delimited(data: &[u8], depth: usize, fields_left: &mut usize) -> String {
     }
     let nested = depth.checked_sub(1).and_then(|depth| message(data, depth, fields_left));
     nested.or_else(|| text.map(quote)).unwrap_or_else(|| format!("\"0x{}\"", hex(data)))
-}
-
-fn varint(data: &mut &[u8]) -> Option<u64> {
-    let length = data.iter().take(10).position(|byte| byte & 0x80 == 0)? + 1;
-    let bytes = data.split_off(..length)?;
-    Some(bytes.iter().rev().fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
 }
 
 #[cfg(test)]

@@ -2,11 +2,9 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::{
-    Attributes, Batch, HEADER_BYTES, Header, LENGTH_PREFIX_BYTES, TimestampType, records::varint,
-};
+use super::{Attributes, Batch, HEADER_BYTES, Header, LENGTH_PREFIX_BYTES, TimestampType};
 use crate::{
-    base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId},
+    base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, varint},
     protocol::compression::{Codec, CompressionError},
 };
 
@@ -187,22 +185,23 @@ pub fn put_record(
     timestamp_delta: i64,
     offset_delta: i32,
 ) {
-    let field = |bytes: Option<&[u8]>| bytes.map_or(1, |b| varint::size(b.len() as i64) + b.len());
+    let field =
+        |bytes: Option<&[u8]>| bytes.map_or(1, |b| varint::long_size(b.len() as i64) + b.len());
     let headers = record.headers.iter().map(|(key, value)| field(Some(key)) + field(*value));
     let size = 1
-        + varint::size(timestamp_delta)
-        + varint::size(i64::from(offset_delta))
+        + varint::long_size(timestamp_delta)
+        + varint::long_size(i64::from(offset_delta))
         + field(record.key)
         + field(record.value)
-        + varint::size(record.headers.len() as i64)
+        + varint::long_size(record.headers.len() as i64)
         + headers.sum::<usize>();
-    varint::put_i64(out, size as i64);
+    varint::write_long(out, size as i64);
     out.put_i8(0); // A record's attributes are unused.
-    varint::put_i64(out, timestamp_delta);
-    varint::put_i64(out, i64::from(offset_delta));
+    varint::write_long(out, timestamp_delta);
+    varint::write_long(out, i64::from(offset_delta));
     put_nullable(out, record.key);
     put_nullable(out, record.value);
-    varint::put_i64(out, record.headers.len() as i64);
+    varint::write_long(out, record.headers.len() as i64);
     for (key, value) in record.headers {
         put_nullable(out, Some(key));
         put_nullable(out, *value);
@@ -211,9 +210,9 @@ pub fn put_record(
 
 fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     match bytes {
-        None => varint::put_i64(out, -1),
+        None => varint::write_long(out, -1),
         Some(bytes) => {
-            varint::put_i64(out, bytes.len() as i64);
+            varint::write_long(out, bytes.len() as i64);
             out.extend_from_slice(bytes);
         }
     }

@@ -5,11 +5,13 @@ use std::io::{self, BufRead, BufReader, Read};
 use super::{
     Batch, HEADER_BYTES, RecordError, RecordLimits,
     scan::{BUFFER_BYTES, MAX_I64_BYTES, Slice},
-    varint,
 };
-use crate::protocol::{
-    compression::{Compression, CompressionError, Reader, check_framing},
-    lz4,
+use crate::{
+    base::varint,
+    protocol::{
+        compression::{Compression, CompressionError, Reader, check_framing},
+        lz4,
+    },
 };
 
 /// The key and the value of one record.
@@ -104,9 +106,9 @@ fn visit_all(
 /// Copies a record that spans buffers, with its length prefix. A malformed one is copied in part.
 fn copy_record(source: &mut impl Read, copy: &mut Vec<u8>) -> io::Result<()> {
     copy.clear();
-    for _ in 0..varint::MAX_I32_BYTES {
+    for _ in 0..varint::MAX_32_BYTES {
         source.by_ref().take(1).read_to_end(copy)?;
-        if let Some((length, _)) = varint::read_i64(copy) {
+        if let Some((length, _)) = varint::peek_long(copy) {
             return source.take(u64::try_from(length).unwrap_or(0)).read_to_end(copy).map(drop);
         }
     }

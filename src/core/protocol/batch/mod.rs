@@ -24,7 +24,6 @@ pub use contents::{HeaderSlices, RecordContents};
 pub use header::add_sequence;
 pub use header::{Attributes, HEADER_BYTES, Header, LENGTH_PREFIX_BYTES, TimestampType};
 pub use marker::Marker;
-pub use records::varint;
 pub use records::{Record, RecordError, RecordHeaders, RecordLimits, Records};
 pub use scan::RecordSummary;
 
@@ -290,16 +289,6 @@ mod tests {
 
     fn compression() -> impl Strategy<Value = Compression> {
         prop::sample::select(&Compression::ALL[..])
-    }
-
-    #[test]
-    fn a_varint_takes_the_bytes_it_says() {
-        for value in [0, -1, 63, 64, -64, -65, 8191, 8192, i64::MAX, i64::MIN] {
-            let mut out = Vec::new();
-            varint::put_i64(&mut out, value);
-            assert_eq!(varint::size(value), out.len(), "{value}");
-            assert_eq!(varint::read_i64(&out), Some((value, out.len())));
-        }
     }
 
     proptest! {

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{Header, TimestampType};
 use crate::{
-    base::Offset,
+    base::{Offset, varint},
     protocol::compression::{Compression, CompressionError, Reader},
 };
 
@@ -128,7 +128,7 @@ impl Records {
         let malformed = RecordError::Malformed { index: self.next };
         let (length, prefix) = {
             // A record of few bytes may be the last: fewer than a whole varint can be had.
-            self.source.fill(varint::MAX_I32_BYTES)?;
+            self.source.fill(varint::MAX_32_BYTES)?;
             let mut cursor = Cursor(self.source.ready.clone());
             let Some(length) = cursor.varint_i32() else { return Err(malformed) };
             (length, self.source.ready.len() - cursor.0.len())
@@ -237,7 +237,7 @@ impl Cursor {
     }
 
     fn varint_i64(&mut self) -> Option<i64> {
-        let (value, length) = varint::read_i64(&self.0)?;
+        let (value, length) = varint::peek_long(&self.0)?;
         let _ = self.0.split_to(length);
         Some(value)
     }
@@ -252,47 +252,5 @@ impl Cursor {
             -1 => Some(None),
             length => Some(Some(self.take(usize::try_from(length).ok()?)?)),
         }
-    }
-}
-
-/// Zigzag variable-length integers.
-pub mod varint {
-    /// The longest encoding of an `i32`.
-    pub(crate) const MAX_I32_BYTES: usize = 5;
-
-    /// The value at the start of `bytes` and how many bytes it took.
-    pub fn read_i64(bytes: &[u8]) -> Option<(i64, usize)> {
-        let mut raw = 0_u64;
-        for (i, byte) in bytes.iter().take(10).enumerate() {
-            raw |= u64::from(byte & 0x7f) << (7 * i);
-            if byte & 0x80 == 0 {
-                return Some((unzigzag(raw), i + 1));
-            }
-        }
-        None
-    }
-
-    pub(crate) const fn unzigzag(raw: u64) -> i64 {
-        (raw >> 1) as i64 ^ -((raw & 1) as i64)
-    }
-
-    const fn zigzag(value: i64) -> u64 {
-        ((value << 1) ^ (value >> 63)) as u64
-    }
-
-    /// How many bytes `value` takes.
-    pub(crate) const fn size(value: i64) -> usize {
-        let bits = 64 - (zigzag(value) | 1).leading_zeros() as usize;
-        bits.div_ceil(7)
-    }
-
-    /// Appends `value`.
-    pub(crate) fn put_i64(out: &mut Vec<u8>, value: i64) {
-        let mut raw = zigzag(value);
-        while raw >= 0x80 {
-            out.push(raw as u8 | 0x80);
-            raw >>= 7;
-        }
-        out.push(raw as u8);
     }
 }

@@ -9,10 +9,13 @@
 
 use std::io::{BufRead, BufReader};
 
-use super::{Batch, HEADER_BYTES, Header, RecordError, RecordLimits, TimestampType, varint};
-use crate::protocol::{
-    compression::{Compression, CompressionError, Reader, check_framing},
-    lz4,
+use super::{Batch, HEADER_BYTES, Header, RecordError, RecordLimits, TimestampType};
+use crate::{
+    base::varint,
+    protocol::{
+        compression::{Compression, CompressionError, Reader, check_framing},
+        lz4,
+    },
 };
 
 /// How much is decompressed at a time.
@@ -155,7 +158,7 @@ impl Slice<'_> {
 
     #[inline(always)]
     pub(super) fn varint_i32(&mut self) -> Option<i32> {
-        i32::try_from(self.varint(varint::MAX_I32_BYTES)?).ok()
+        i32::try_from(self.varint(varint::MAX_32_BYTES)?).ok()
     }
 
     #[inline(always)]
@@ -165,7 +168,7 @@ impl Slice<'_> {
             [low, high @ ..0x80, ..] => {
                 (varint::unzigzag(u64::from(low & 0x7f) | (u64::from(high) << 7)), 2)
             }
-            _ => varint::read_i64(self.0).filter(|(_, bytes)| *bytes <= max_bytes)?,
+            _ => varint::peek_long(self.0).filter(|(_, bytes)| *bytes <= max_bytes)?,
         };
         self.skip(bytes).map(|()| value)
     }
@@ -186,7 +189,7 @@ struct Input<R> {
 
 impl<R: BufRead> Input<R> {
     fn record(&mut self, header: &Header, index: i32) -> Result<RecordSummary, Stop> {
-        self.left_bytes = varint::MAX_I32_BYTES;
+        self.left_bytes = varint::MAX_32_BYTES;
         let body_bytes = self.length()?;
         self.left_bytes = body_bytes;
         self.skip(1)?; // Attributes, which are unused.
@@ -242,22 +245,19 @@ impl<R: BufRead> Input<R> {
     }
 
     fn varint_i32(&mut self) -> Result<i32, Stop> {
-        i32::try_from(self.varint(varint::MAX_I32_BYTES)?).map_err(|_| Stop::Malformed)
+        i32::try_from(self.varint(varint::MAX_32_BYTES)?).map_err(|_| Stop::Malformed)
     }
 
     /// Reads byte by byte, because a varint can span two buffers.
     fn varint(&mut self, max_bytes: usize) -> Result<i64, Stop> {
-        let mut raw = 0_u64;
-        for at in 0..max_bytes.min(self.left_bytes) {
+        let decoded = varint::decode(max_bytes.min(self.left_bytes), || {
             let byte = self.buffered()?[0];
             self.source.consume(1);
-            raw |= u64::from(byte & 0x7f) << (7 * at);
-            if byte & 0x80 == 0 {
-                self.left_bytes -= at + 1;
-                return Ok(varint::unzigzag(raw));
-            }
-        }
-        Err(Stop::Malformed)
+            Ok::<_, Stop>(byte)
+        })?;
+        let (number, length) = decoded.ok_or(Stop::Malformed)?;
+        self.left_bytes -= length;
+        Ok(varint::unzigzag(number))
     }
 }
 

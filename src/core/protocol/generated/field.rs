@@ -10,6 +10,8 @@ use kafka_protocol::{
 };
 use uuid::Uuid;
 
+use crate::base::varint;
+
 /// The version that a message is encoded in.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Format {
@@ -122,10 +124,10 @@ impl<'a> StructWriter<'a> {
         for (tag, bytes) in unknown {
             self.tagged.entry(tag.cast_unsigned()).or_insert_with(|| bytes.clone());
         }
-        write_varint(self.out, self.tagged.len().try_into()?);
+        varint::write(self.out, self.tagged.len().try_into()?);
         for (tag, bytes) in self.tagged {
-            write_varint(self.out, tag);
-            write_varint(self.out, bytes.len().try_into()?);
+            varint::write(self.out, tag.into());
+            varint::write(self.out, bytes.len().try_into()?);
             self.out.put_slice(&bytes);
         }
         Ok(())
@@ -138,9 +140,9 @@ pub(super) fn read_tags(
     format: Format,
     accept: &mut dyn FnMut(u32, Bytes) -> Result<()>,
 ) -> Result<()> {
-    let count = if format.is_flexible { read_varint(buf)? } else { 0 };
+    let count = if format.is_flexible { varint::read_u32(buf)? } else { 0 };
     for _ in 0..count {
-        let (tag, size) = (read_varint(buf)?, read_varint(buf)? as usize);
+        let (tag, size) = (varint::read_u32(buf)?, varint::read_u32(buf)? as usize);
         ensure!(size <= buf.remaining(), "tagged field {tag} is truncated");
         accept(tag, buf.copy_to_bytes(size))?;
     }
@@ -328,7 +330,7 @@ fn write_sequence<S: Sequence>(
 ) -> Result<()> {
     let length = sequence.map_or(Ok(-1), |sequence| i64::try_from(sequence.length()))?;
     if format.is_flexible {
-        write_varint(out, (length + 1).try_into()?);
+        varint::write(out, (length + 1).try_into()?);
     } else if S::IS_SHORT {
         out.put_i16(length.try_into().context("a string is too long for this version")?);
     } else {
@@ -339,7 +341,7 @@ fn write_sequence<S: Sequence>(
 
 fn read_sequence<S: Sequence>(buf: &mut dyn Buf, format: Format) -> Result<Option<S>> {
     let length = if format.is_flexible {
-        i64::from(read_varint(buf)?) - 1
+        i64::from(varint::read_u32(buf)?) - 1
     } else if S::IS_SHORT {
         buf.try_get_i16()?.into()
     } else {
@@ -381,26 +383,6 @@ macro_rules! sequences {
 }
 
 sequences!([] StrBytes, [] Bytes, [T: Value] Vec<T>);
-
-fn write_varint(out: &mut dyn BufMut, mut value: u32) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value as u8);
-}
-
-fn read_varint(buf: &mut dyn Buf) -> Result<u32> {
-    let mut value = 0_u64;
-    for shift in (0..32).step_by(7) {
-        let byte = buf.try_get_u8()?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(value.try_into()?);
-        }
-    }
-    bail!("unterminated varint")
-}
 
 /// Encodes the key or value of a coordinator's record after its type or version.
 pub(super) fn write_record(prefix: i16, value: &impl Value, format: Format) -> Result<Bytes> {

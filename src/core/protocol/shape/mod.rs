@@ -19,6 +19,7 @@ use kafka_protocol::messages::ApiKey;
 use table::{Field, Kind, Message};
 
 use super::Key;
+use crate::base::varint::{self, Malformed};
 
 /// The most elements that a message's arrays may have together.
 pub const MAX_ELEMENTS: usize = 1_000_000;
@@ -323,16 +324,10 @@ impl<'a> Walk<'a> {
     }
 
     fn uvarint(&mut self, name: &'static str) -> Result<u32, ShapeError> {
-        let mut value = 0;
-        for shift in (0..32).step_by(7) {
-            let [byte] = self.array(name)?;
-            value |= u32::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                let fits = shift < 28 || byte < 0x10;
-                return if fits { Ok(value) } else { Err(ShapeError::Varint { field: name }) };
-            }
-        }
-        Err(ShapeError::Varint { field: name })
+        varint::read_u32(&mut self.rest).map_err(|cause| match cause {
+            Malformed::Truncated => ShapeError::Truncated { field: name },
+            Malformed::TooLong => ShapeError::Varint { field: name },
+        })
     }
 
     fn array<const N: usize>(&mut self, name: &'static str) -> Result<[u8; N], ShapeError> {

@@ -12,8 +12,8 @@ mod parse;
 use std::sync::Arc;
 
 use indexmap::IndexSet;
+pub use ottla_core::base::varint::{write_bytes, write_long};
 use ottla_schema::avro::parse_generated;
-pub use ottla_schema::varint::{write_bytes, write_long};
 
 pub(super) use self::converter::PLUGIN;
 use super::{Tracker, json::MAX_NESTING};

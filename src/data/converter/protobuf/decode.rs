@@ -5,10 +5,8 @@ use std::fmt::Write as _;
 use bigdecimal::num_bigint::BigInt;
 use bytes::Bytes;
 use jiff::{SignedDuration, civil::Date};
-use ottla_schema::{
-    protobuf::{Reader, WireError, WireType},
-    varint,
-};
+use ottla_core::base::varint;
+use ottla_schema::protobuf::{Reader, WireError, WireType};
 use serde_json::Value as Json;
 
 use super::{Cardinality, JsonMessage, Member, Message, Scalar, Shape, Slot, Unsigned};
@@ -151,8 +149,8 @@ impl Decoder<'_> {
             Scalar::Uint32 | Scalar::Fixed32 => (bits as u32).into(),
             Scalar::Int64 | Scalar::Sfixed64 => bits.cast_signed(),
             Scalar::Uint64 | Scalar::Fixed64 => return self.unsigned(kind, bits),
-            Scalar::Sint32 => varint::signed((bits as u32).into()),
-            Scalar::Sint64 => varint::signed(bits),
+            Scalar::Sint32 => varint::unzigzag((bits as u32).into()),
+            Scalar::Sint64 => varint::unzigzag(bits),
         };
         values::integer(kind, integer)
     }

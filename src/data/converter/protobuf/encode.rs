@@ -1,10 +1,8 @@
 //! Writes values in Protobuf's binary encoding.
 
 use jiff::SignedDuration;
-use ottla_schema::{
-    protobuf::{Tag, WireType},
-    varint,
-};
+use ottla_core::base::varint;
+use ottla_schema::protobuf::{Tag, WireType};
 
 use super::{Cardinality, Enum, Layout, Member, Options, Scalar, Shape, Slot};
 use crate::{

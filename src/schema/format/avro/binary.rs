@@ -1,10 +1,9 @@
 //! Reads Avro's binary encoding, and validates a payload without allocating.
 
+use ottla_core::base::varint::{self, Malformed};
+
 use super::model::{Graph, Kind, Primitive, TypeId};
-use crate::{
-    format::{PayloadError, limits},
-    varint::{self, Malformed},
-};
+use crate::format::{PayloadError, limits};
 
 /// A payload may hold this many values, plus [`VALUES_PER_BYTE`] for each of its bytes. Nulls and
 /// records occupy no bytes, so the size alone does not bound the work.
@@ -161,7 +160,7 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub fn long(&mut self) -> Result<i64, Mismatch> {
-        varint::read(&mut self.rest).map(varint::signed).map_err(|cause| match cause {
+        varint::read_long(&mut self.rest).map_err(|cause| match cause {
             Malformed::Truncated => truncated(),
             Malformed::TooLong => too_long(64),
         })

@@ -3,7 +3,7 @@
 //! It also accepts a union's value without the branch's name if exactly one branch matches, and it
 //! fills in the defaults of omitted fields. An unknown field is an error, so that no data is lost.
 
-use ottla_core::base::error_text::USE_PLAIN_JSON;
+use ottla_core::base::{error_text::USE_PLAIN_JSON, varint};
 use serde_json::{Map, Value};
 
 use super::{
@@ -13,7 +13,7 @@ use super::{
     plain::{check_precision, is_decimal, text_as_decimal},
     quoted,
 };
-use crate::{format::limits, varint};
+use crate::format::limits;
 
 /// The work of one conversion. A byte of output costs 1, also in a union branch that is then
 /// discarded. Untagged unions and defaults can make the work exponential.

@@ -4,13 +4,11 @@
 //! stands for the first message. The indexes count the messages of the text, so `map<>` does not
 //! count and an entry message that is spelled out does.
 
+use ottla_core::base::varint;
 use prost_reflect::{FileDescriptor, MessageDescriptor};
 
 use super::{compile::Compiled, maps::Shorthand, scan::NESTING};
-use crate::{
-    format::{Parsed, PayloadError, Schema},
-    varint,
-};
+use crate::format::{Parsed, PayloadError, Schema};
 
 /// Removes the indexes from the start of `payload`, and folds them into `start`. `None` if they
 /// are malformed, or if `step` rejects one.
@@ -20,7 +18,7 @@ pub fn read<T>(
     start: T,
     mut step: impl FnMut(T, usize) -> Option<T>,
 ) -> Option<T> {
-    let mut next = || usize::try_from(varint::signed(varint::read(payload).ok()?)).ok();
+    let mut next = || usize::try_from(varint::read_long(payload).ok()?).ok();
     match next()? {
         0 => step(start, 0),
         count @ ..=NESTING => (0..count).try_fold(start, |state, _| step(state, next()?)),

@@ -5,7 +5,7 @@
 //! mapping rejects the whole message for one of them, which would tell a masked viewer that a hidden
 //! field has such a value.
 
-use ottla_core::security::masking::UNDECODABLE;
+use ottla_core::{base::varint, security::masking::UNDECODABLE};
 use prost_reflect::{
     DynamicMessage, Kind, MapKey, MessageDescriptor, ReflectMessage as _, Value as Dynamic,
 };
@@ -17,10 +17,7 @@ use super::{
     validate::{Budget, Validator},
     wire::{Reader, WireType},
 };
-use crate::{
-    format::{PayloadError, limits},
-    varint,
-};
+use crate::format::{PayloadError, limits};
 
 pub(super) fn decode(validator: &Validator, payload: &[u8]) -> Result<Value, PayloadError> {
     let selected = validator.select(payload)?;

@@ -1,6 +1,6 @@
 //! Protobuf's binary encoding: tags, and a reader that does not allocate.
 
-use crate::varint::{self, Malformed};
+use ottla_core::base::varint::{self, Malformed};
 
 /// Nested messages and groups. Protobuf's runtimes have the same limit.
 pub(super) const DEPTH: usize = 100;

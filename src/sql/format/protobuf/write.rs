@@ -2,10 +2,8 @@
 
 use bigdecimal::num_bigint::BigInt;
 use jiff::SignedDuration;
-use ottla_schema::{
-    protobuf::{Tag, WireType},
-    varint,
-};
+use ottla_core::base::varint;
+use ottla_schema::protobuf::{Tag, WireType};
 
 use super::{EPOCH, packed, primitive};
 use crate::model::{Column, Error, NullableRepresentation, Result, SqlType, Value};

@@ -6,6 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use ottla_core::base::varint;
 use ottla_limits::budget::Owner;
 
 use super::state::{Change, ClassicMember, Current, Held, Member, Resolved, by_topic};
@@ -16,7 +17,7 @@ use crate::{
         assignor::Assignment,
         classic::member::Protocol,
         managed::{GroupEpoch, MetadataHash, Progress, TargetEpoch},
-        records::{OWNER_TAG, Reader, put_string, put_tagged_field, put_varint},
+        records::{OWNER_TAG, Reader, put_string, put_tagged_field},
     },
 };
 
@@ -154,7 +155,7 @@ impl Writer {
     }
 
     fn varint(&mut self, number: usize) {
-        put_varint(&mut self.0, number);
+        varint::write(&mut self.0, number as u64);
     }
 
     fn length(&mut self, length: usize) {

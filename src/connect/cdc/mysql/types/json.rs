@@ -5,6 +5,7 @@
 use std::io::Write;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use ottla_core::base::varint;
 
 use super::{
     decimal,
@@ -31,17 +32,10 @@ struct Printer {
     limit: usize,
 }
 
-/// Bytes after their count, which has seven bits in each of its bytes.
+/// Bytes after their count.
 fn counted<'a>(value: &mut Cursor<'a>) -> Option<&'a [u8]> {
-    let mut length = 0;
-    for shift in (0..35).step_by(7) {
-        let byte = value.u8()?;
-        length |= usize::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return value.take(length);
-        }
-    }
-    None
+    let length = varint::read_u32(&mut value.0).ok()?;
+    value.take(length as usize)
 }
 
 impl Printer {

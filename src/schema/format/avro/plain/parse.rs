@@ -4,7 +4,7 @@
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use indexmap::IndexMap;
-use prost::encoding::encode_varint;
+use ottla_core::base::varint;
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
@@ -212,9 +212,8 @@ impl Parser<'_> {
                 let number = decimal(json)?;
                 let (scale, mut bytes) = (number.scale(), Vec::new());
                 let unscaled = self.unscaled(&number, scale, None)?;
-                encode_varint(2 * unscaled.len() as u64, &mut bytes);
-                bytes.extend(unscaled);
-                encode_varint(((scale << 1) ^ (scale >> 31)).cast_unsigned().into(), &mut bytes);
+                varint::write_bytes(&mut bytes, &unscaled);
+                varint::write_long(&mut bytes, scale.into());
                 Ok(from_bytes(&bytes))
             }
             Logical::Uuid => {
