@@ -72,7 +72,6 @@ pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
     ("broker/replication/leader", &[]),
     ("broker/replication/follower", &[]),
     ("broker/replication/repair", &[]),
-    ("broker/replication/throttle/limiter", &[]),
     ("broker/tasks/watchdog/stalls", &[]),
     ("link/mirror/machine", &[]),
 ];

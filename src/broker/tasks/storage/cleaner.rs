@@ -21,7 +21,7 @@ use metrics::{
 };
 use ottla_cluster::view::DynamicConfig;
 use ottla_core::{
-    base::{Blocking, Clock, Offset, TopicPartition},
+    base::{Blocking, Clock, Offset, RateLimiter, TopicPartition},
     config::BrokerConfig,
 };
 use ottla_limits::stall::StallDetector;
@@ -38,10 +38,7 @@ use tokio::{
 };
 use tracing::{debug, error, info, warn};
 
-use super::{
-    pace::Pace,
-    tombstones::{Forced, Tombstones},
-};
+use super::tombstones::{Forced, Tombstones};
 
 /// How soon changed settings are taken up.
 const TICK: Duration = Duration::from_secs(1);
@@ -146,7 +143,7 @@ struct Cleaner {
     tombstones: Arc<Tombstones>,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
-    throttle: Arc<Mutex<Pace>>,
+    throttle: Arc<Mutex<RateLimiter>>,
     stop: watch::Receiver<bool>,
     running: JoinSet<(Arc<Partition>, Outcome, Duration)>,
     /// One for each log directory, in the order of `log.dirs`.
@@ -172,7 +169,7 @@ pub async fn run(
         tombstones,
         clock,
         metrics,
-        throttle: Arc::new(Mutex::new(Pace::new())),
+        throttle: Arc::default(),
         stop: stop.clone(),
         running: JoinSet::new(),
         stalls,
@@ -413,13 +410,15 @@ async fn compact(
     blocking: Blocking,
     stall: StallDetector,
     config: DynamicConfig,
-    throttle: Arc<Mutex<Pace>>,
+    throttle: Arc<Mutex<RateLimiter>>,
     mut stop: watch::Receiver<bool>,
 ) -> Outcome {
     loop {
         loop {
             let rate = config.current().log_cleaner_io_max_bytes_per_second;
-            let Some(wait) = throttle.lock().wait(rate) else { break };
+            let Some(wait) = throttle.lock().sleep_at(rate as u64, time::Instant::now()) else {
+                break;
+            };
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => break,
                 () = time::sleep(wait.min(TICK)) => {}
@@ -438,7 +437,7 @@ async fn compact(
         match step {
             Err(error) => return Outcome::Failed(error),
             Ok(step) => {
-                throttle.lock().spend(step.bytes);
+                throttle.lock().charge(step.bytes);
                 if let Some(done) = step.done {
                     return Outcome::Done { done, is_held: compaction.is_held() };
                 }

@@ -5,7 +5,6 @@ pub mod cleaner;
 pub mod failure;
 pub mod maintenance;
 pub mod moves;
-pub(crate) mod pace;
 pub mod repair;
 pub mod replacement;
 pub mod resignations;

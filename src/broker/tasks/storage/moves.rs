@@ -8,11 +8,9 @@ use std::{
 };
 
 use ottla_cluster::view::DynamicConfig;
-use ottla_core::base::TopicPartition;
+use ottla_core::base::{RateLimiter, TopicPartition};
 use ottla_replication::{Move, Partitions, Stepped};
 use tokio::{sync::watch, task::JoinSet, time};
-
-use super::pace::Pace;
 
 /// How soon further moves and a changed rate are noticed during a move.
 const TICK: Duration = Duration::from_millis(200);
@@ -25,7 +23,7 @@ pub async fn run(
     config: DynamicConfig,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut pace = Pace::new();
+    let mut rate_limiter = RateLimiter::default();
     let mut running: JoinSet<(Arc<Move>, Option<Stepped>)> = JoinSet::new();
     let mut busy = BTreeSet::new();
     // The turn goes round, so that a small replica does not wait for a large one.
@@ -41,7 +39,8 @@ pub async fn run(
         let directories = partitions.directories().len();
         let threads = config.num_replica_alter_log_dirs_threads;
         let threads = threads.and_then(|n| usize::try_from(n).ok()).unwrap_or(directories).max(1);
-        let wait = pace.wait(config.replica_alter_log_dirs_io_max_bytes_per_second as f64);
+        let rate = u64::try_from(config.replica_alter_log_dirs_io_max_bytes_per_second);
+        let wait = rate_limiter.sleep_at(rate.unwrap_or(0), time::Instant::now());
         let mut began = false;
         if wait.is_none() && busy.len() < threads {
             let moves: BTreeMap<_, _> = partitions
@@ -73,7 +72,7 @@ pub async fn run(
             Some(Ok((one, stepped))) = running.join_next() => {
                 busy.remove(&one.partition().id());
                 if let Some(Stepped::Copied(bytes)) = stepped {
-                    pace.spend(bytes);
+                    rate_limiter.charge(bytes);
                 }
             }
             () = time::sleep(wait.unwrap_or(TICK).min(TICK)) => {}

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use ottla_cluster::view::{DynamicConfig, Published};
 use ottla_core::{
-    base::{Blocking, Clock},
+    base::{Blocking, Clock, RateLimiter},
     config::RepairConfig,
 };
 use ottla_log::{LogDirectory, Scrub};
@@ -19,8 +19,6 @@ use tokio::{
     time::{self, Instant},
 };
 use tracing::debug;
-
-use super::pace::Pace;
 
 /// Leaves the disk to the replicas that catch up after a start.
 const START_DELAY: Duration = Duration::from_secs(10);
@@ -80,12 +78,14 @@ impl Scrubber {
 
     /// Returns when the node stops or the directory is offline.
     async fn passes(&self) -> Option<()> {
-        let (mut since, mut delay_max, mut pace) = (Instant::now(), START_DELAY, Pace::new());
+        let mut since = Instant::now();
+        let mut delay_max = START_DELAY;
+        let mut rate_limiter = RateLimiter::default();
         loop {
             self.wait(|_, interval| interval.min(delay_max).checked_sub(since.elapsed())).await?;
             since = Instant::now();
             // A resumed pass leaves out the logs that were verified before the restart.
-            let was_resumed = self.pass(&mut pace).await?;
+            let was_resumed = self.pass(&mut rate_limiter).await?;
             delay_max = if was_resumed && delay_max == START_DELAY {
                 Duration::ZERO
             } else {
@@ -96,10 +96,10 @@ impl Scrubber {
     }
 
     /// Returns whether the pass was resumed.
-    async fn pass(&self, pace: &mut Pace) -> Option<bool> {
+    async fn pass(&self, rate_limiter: &mut RateLimiter) -> Option<bool> {
         let (mut scrub, mut saved) = (None, Instant::now());
         loop {
-            let rate = self.wait(|rate, _| pace.wait(rate as f64)).await?;
+            let rate = self.wait(|rate, _| rate_limiter.sleep_at(rate, Instant::now())).await?;
             let saves = saved.elapsed() >= SAVE_INTERVAL;
             if saves {
                 saved = Instant::now();
@@ -114,7 +114,7 @@ impl Scrubber {
                 Some((scrub, done))
             });
             let (continued, done) = step.await.ok()??;
-            pace.spend(done.cost_bytes);
+            rate_limiter.charge(done.cost_bytes);
             self.bytes.increment(done.bytes);
             if continued.completed_ms > 0 {
                 self.completed.set(continued.completed_ms as f64 / 1e3);

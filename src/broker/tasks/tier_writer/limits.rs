@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use ottla_core::base::RateLimiter;
 use parking_lot::Mutex;
 use tokio::{
     sync::{self, Notify, Semaphore, SemaphorePermit},
@@ -10,7 +11,6 @@ use tokio::{
 };
 
 use super::settings::NodeSettings;
-use crate::storage::pace::Pace;
 
 /// Reads and writes of manifests and pages, and deletions.
 const REQUESTS_MAX: usize = 32;
@@ -26,7 +26,7 @@ pub(super) struct Limits {
     read_backs: Semaphore,
     /// For ordinary uploads, and for urgent ones.
     lanes: [Lane; 2],
-    pace: Mutex<Pace>,
+    rate_limiter: Mutex<RateLimiter>,
     /// When the next turn of the scrub of evicted records starts.
     scrub_turn_ms: Mutex<u64>,
 }
@@ -52,12 +52,13 @@ pub(super) struct Slot<'a> {
 
 impl Limits {
     pub(super) fn new() -> Self {
-        let (requests, pace) = (Semaphore::new(REQUESTS_MAX), Mutex::new(Pace::new()));
+        let requests = Semaphore::new(REQUESTS_MAX);
+        let rate_limiter = Mutex::default();
         Self {
             requests,
             read_backs: Semaphore::new(READ_BACKS_MAX),
             lanes: Default::default(),
-            pace,
+            rate_limiter,
             scrub_turn_ms: Mutex::new(0),
         }
     }
@@ -97,8 +98,12 @@ impl Limits {
                     settings.upload_memory_bytes,
                 ),
             };
-            let rate = settings.remote.copy_bytes_per_second as f64;
-            let delay = self.pace.lock().wait(rate).filter(|_| !is_urgent);
+            let rate = u64::try_from(settings.remote.copy_bytes_per_second).unwrap_or(0);
+            let delay = self
+                .rate_limiter
+                .lock()
+                .sleep_at(rate, time::Instant::now())
+                .filter(|_| !is_urgent);
             let fits = |(count, used): (usize, u64)| {
                 count == 0 || count < count_max && used + bytes <= bytes_max
             };
@@ -106,7 +111,7 @@ impl Limits {
                 let mut used = lane.used.lock();
                 *used = (used.0 + 1, used.1 + bytes);
                 // In advance, or all that wait would start before the first has read its size.
-                self.pace.lock().spend(bytes);
+                self.rate_limiter.lock().charge(bytes);
                 return Slot { limits: self, lane, bytes, charged: bytes, is_used: false };
             }
             let _ = time::timeout(delay.unwrap_or(RECHECK).min(RECHECK), lane.released.notified())
@@ -118,9 +123,8 @@ impl Limits {
 impl Slot<'_> {
     /// Corrects what the rate limit has counted, once the size is known.
     pub(super) fn charge(&mut self, bytes: u64) {
-        let mut pace = self.limits.pace.lock();
-        pace.spend(bytes);
-        pace.refund(std::mem::replace(&mut self.charged, bytes));
+        let charged = std::mem::replace(&mut self.charged, bytes);
+        self.limits.rate_limiter.lock().correct(charged, bytes);
         self.is_used = true;
         self.lane.released.notify_one();
     }

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use ottla_core::base::RateLimiter;
 use tokio::{
     sync::{Mutex, Semaphore, SemaphorePermit},
     time::{Instant, sleep},
 };
 
 /// How long a throttled download may take to notice a new limit.
-const RECHECK_SECONDS: f64 = 1.0;
+const RECHECK: Duration = Duration::from_secs(1);
 
 /// Admits a number of downloads at a time, in order.
 #[derive(Debug)]
@@ -45,28 +46,25 @@ impl DownloadSlots {
 
 /// Lets a download start once the earlier ones are paid for. Unused time is not saved up.
 #[derive(Debug, Default)]
-pub(super) struct RateLimiter {
-    /// The unpaid bytes at an instant. Downloads queue for the lock.
-    debt: Mutex<Option<(f64, Instant)>>,
+pub(super) struct DownloadRate {
+    /// Downloads queue for the lock.
+    limiter: Mutex<RateLimiter>,
 }
 
-impl RateLimiter {
+impl DownloadRate {
     /// Returns whether the download had to wait.
     pub(super) async fn acquire(&self, bytes: u64, bytes_per_second: impl Fn() -> i64) -> bool {
         if bytes_per_second() == i64::MAX {
             return false;
         }
-        let (mut debt, mut has_waited) = (self.debt.lock().await, false);
-        loop {
-            let (now, rate) = (Instant::now(), bytes_per_second().max(1) as f64);
-            let unpaid = debt.map_or(0.0, |(bytes, at)| bytes - (now - at).as_secs_f64() * rate);
-            // A timer cannot wait for less than a millisecond, so that much debt is carried over.
-            if unpaid <= rate / 1_000.0 {
-                *debt = Some((unpaid.max(0.0) + bytes as f64, now));
-                return has_waited;
-            }
-            (*debt, has_waited) = (Some((unpaid, now)), true);
-            sleep(Duration::from_secs_f64((unpaid / rate).min(RECHECK_SECONDS))).await;
+        let rate = || u64::try_from(bytes_per_second()).unwrap_or(0);
+        let mut limiter = self.limiter.lock().await;
+        let mut has_waited = false;
+        while let Some(delay) = limiter.sleep_at(rate(), Instant::now()) {
+            has_waited = true;
+            sleep(delay.min(RECHECK)).await;
         }
+        limiter.charge(bytes);
+        has_waited
     }
 }

@@ -45,7 +45,7 @@ pub use self::{
 };
 use self::{
     cache::Cache,
-    limits::{DownloadSlots, RateLimiter},
+    limits::{DownloadRate, DownloadSlots},
     metrics::Metrics,
     read_ahead::Streams,
     reading::{Mode, Reading},
@@ -109,7 +109,7 @@ struct Shared {
     environment: Box<dyn Environment>,
     cache: Cache,
     slots: DownloadSlots,
-    rate_limiter: RateLimiter,
+    rate_limiter: DownloadRate,
     metrics: Metrics,
 }
 
@@ -121,7 +121,7 @@ impl TierReader {
             environment: Box::new(environment),
             cache: Cache::new(cache_bytes, metrics.cache_bytes.clone()),
             slots: DownloadSlots::new(),
-            rate_limiter: RateLimiter::default(),
+            rate_limiter: DownloadRate::default(),
             metrics,
         };
         let max_pending_reads = max_pending_reads.clamp(1, Semaphore::MAX_PERMITS);

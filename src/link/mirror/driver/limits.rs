@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ottla_client::ClientError;
+use ottla_core::base::RateLimiter;
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -51,63 +52,39 @@ impl Memory {
     }
 }
 
-/// A token bucket for this node's share of a link's rate. A response is charged after it arrives.
+/// This node's share of a link's rate. A response is charged after it arrives.
 #[derive(Debug)]
-pub(super) struct Throttle(Mutex<Bucket>);
-
-#[derive(Debug)]
-struct Bucket {
-    bytes_per_second: Option<f64>,
-    /// Negative after a response that exceeded it.
-    balance_bytes: f64,
-    updated: Instant,
-}
-
-impl Bucket {
-    fn refill(&mut self) {
-        let now = Instant::now();
-        let elapsed = now - std::mem::replace(&mut self.updated, now);
-        self.balance_bytes = self.bytes_per_second.map_or(0.0, |rate| {
-            let refilled = self.balance_bytes + rate * elapsed.as_secs_f64();
-            refilled.min(rate * THROTTLE_STEP.as_secs_f64())
-        });
-    }
-}
+pub(super) struct Throttle(Mutex<RateLimiter>);
 
 impl Throttle {
     pub(super) fn new() -> Self {
-        let updated = Instant::now();
-        Self(Mutex::new(Bucket { bytes_per_second: None, balance_bytes: 0.0, updated }))
+        Self(Mutex::new(RateLimiter::with_burst(THROTTLE_STEP)))
     }
 
     pub(super) fn set_rate(&self, bytes_per_second: Option<f64>) {
-        let mut bucket = self.0.lock();
-        bucket.refill();
-        bucket.bytes_per_second = bytes_per_second.map(|rate| rate.max(1.0));
+        let rate = bytes_per_second.map(|rate| rate.max(1.0) as u64);
+        self.0.lock().set_rate(rate, Instant::now());
     }
 
     /// Waits until a fetch may start, and returns the most bytes that it should request.
     pub(super) async fn wait(&self) -> usize {
         loop {
-            let delay_seconds = {
-                let mut bucket = self.0.lock();
-                bucket.refill();
-                let Some(rate) = bucket.bytes_per_second else { return usize::MAX };
-                if bucket.balance_bytes >= 0.0 {
-                    return (rate * THROTTLE_STEP.as_secs_f64()).ceil() as usize;
+            let delay = {
+                let mut limiter = self.0.lock();
+                let Some(rate) = limiter.rate() else { return usize::MAX };
+                let delay = limiter.delay(Instant::now());
+                if delay.is_zero() {
+                    return (rate as f64 * THROTTLE_STEP.as_secs_f64()).ceil() as usize;
                 }
-                -bucket.balance_bytes / rate
+                delay
             };
             // Short sleeps, because the rate may change.
-            let seconds = delay_seconds.clamp(0.001, THROTTLE_STEP.as_secs_f64());
-            sleep(Duration::from_secs_f64(seconds)).await;
+            sleep(delay.min(THROTTLE_STEP)).await;
         }
     }
 
     pub(super) fn charge(&self, bytes: usize) {
-        let mut bucket = self.0.lock();
-        bucket.refill();
-        bucket.balance_bytes -= bytes as f64;
+        self.0.lock().charge(bytes as u64);
     }
 }
 

@@ -6,26 +6,25 @@
 //! `*.replication.throttled.replicas` name, and else the balancer's, for replicas that the
 //! balancer is adding.
 //!
-//! The leader's rate is a [`Limiter`] over all of its streams. The follower's is one at the
+//! The leader's rate is a [`RateLimiter`] over all of its streams. The follower's is one at the
 //! follower: a leader that has something throttled for it asks for credit, per stream and budget,
 //! and the follower grants it in small amounts as its rate allows. So the sum over all leaders is
 //! within the rate, nobody has to know who else sends, and a stream is never held up: what has to
 //! wait steps aside, and the others go on.
 //!
-//! Invariants: see `limiter`; nothing polls: who waits is woken by time, credit, or another rate.
-
-mod limiter;
+//! Nothing polls: a waiting replica is woken by a timer, by credit, or by a new rate.
 
 use std::{sync::Arc, time::Duration};
 
 use metrics::{Counter, Gauge};
-use ottla_core::config::BrokerConfig;
+use ottla_core::{base::RateLimiter, config::BrokerConfig};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
-use self::limiter::Limiter;
 use super::Metrics;
 
+/// The unused time that is saved, so that a late timer does not lower the rate.
+const BURST: Duration = Duration::from_millis(25);
 /// The least and the most that is let through at a time.
 const PORTION_MIN_BYTES: u32 = 64 << 10;
 const PORTION_MAX_BYTES: u32 = 1 << 20;
@@ -76,14 +75,13 @@ pub(super) struct Rates {
 /// The throttles of a node.
 #[derive(Debug)]
 pub(super) struct Throttles {
-    origin: Instant,
     /// By [`slot`].
     limits: Mutex<[Limit; 4]>,
     changed: watch::Sender<()>,
 }
 
 struct Limit {
-    limiter: Limiter,
+    limiter: RateLimiter,
     rate: Gauge,
     bytes: Counter,
 }
@@ -124,23 +122,22 @@ impl Throttles {
     pub(super) fn new(metrics: &Metrics) -> Arc<Self> {
         let limits = metrics.throttles.clone().map(|(rate, bytes)| {
             rate.set(f64::INFINITY);
-            Limit { limiter: Limiter::unlimited(), rate, bytes }
+            Limit { limiter: RateLimiter::with_burst(BURST), rate, bytes }
         });
-        let origin = Instant::now();
         let limits = Mutex::new(limits);
-        Arc::new(Self { origin, limits, changed: watch::Sender::default() })
+        Arc::new(Self { limits, changed: watch::Sender::default() })
     }
 
     /// Puts these rates in force.
     pub(super) fn set(&self, rates: Rates) {
-        let now_us = self.now_us();
+        let now = Instant::now();
         let rates = [rates.leader, rates.balancer, rates.follower, rates.balancer];
         let mut is_news = false;
         for (limit, rate) in self.limits.lock().iter_mut().zip(rates) {
             limit.rate.set(rate.map_or(f64::INFINITY, |rate| rate as f64));
             let average = rate.map(on_average);
             if limit.limiter.rate() != average {
-                limit.limiter.set_rate(average, now_us);
+                limit.limiter.set_rate(average, now);
                 is_news = true;
             }
         }
@@ -154,21 +151,20 @@ impl Throttles {
         self.changed.subscribe()
     }
 
-    /// When so much as a byte may be sent: none in the past or now. `Err` where not at this rate.
+    /// When bytes may be sent, or `None` if immediately. Fails if the rate is zero.
     pub(super) fn ready(&self, side: Side, budget: Budget) -> Result<Option<Instant>, Stopped> {
-        let now_us = self.now_us();
-        let ready_us = self.limits.lock()[slot(side, budget)].limiter.ready_us(now_us);
-        let ready_us = ready_us.ok_or(Stopped)?;
-        let at = || self.origin.checked_add(Duration::from_micros(ready_us)).ok_or(Stopped);
-        (ready_us > now_us).then(at).transpose()
+        let now = Instant::now();
+        let delay = self.limits.lock()[slot(side, budget)].limiter.delay(now);
+        let ready_at = now.checked_add(delay).ok_or(Stopped)?;
+        Ok((ready_at > now).then_some(ready_at))
     }
 
     /// Takes `bytes`, if anything may be sent now.
     pub(super) fn admit(&self, side: Side, budget: Budget, bytes: u64) -> bool {
-        let now_us = self.now_us();
+        let now = Instant::now();
         let mut limits = self.limits.lock();
         let limit = &mut limits[slot(side, budget)];
-        let is_admitted = limit.limiter.admit(bytes, now_us);
+        let is_admitted = limit.limiter.admit(bytes, now);
         if is_admitted && side == Side::Follower {
             limit.bytes.increment(bytes);
         }
@@ -190,10 +186,6 @@ impl Throttles {
             let portion = u32::try_from(rate / PORTIONS_PER_SECOND).unwrap_or(u32::MAX);
             portion.clamp(PORTION_MIN_BYTES, PORTION_MAX_BYTES)
         })
-    }
-
-    fn now_us(&self) -> u64 {
-        u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 }
 
