@@ -17,6 +17,7 @@ use kafka_protocol::{
     messages::{ApiKey, MetadataRequest, TopicName, metadata_request::MetadataRequestTopic},
     protocol::{Message, Request, StrBytes, VersionRange},
 };
+use ottla_core::base::Backoff;
 use parking_lot::{Mutex, RwLock};
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::{
@@ -285,9 +286,9 @@ impl Client {
     /// The wait after that many attempts, with jitter.
     pub(crate) fn backoff(&self, attempts: u32) -> Duration {
         let config = &self.0.config;
-        let doubled = config.backoff.saturating_mul(1 << attempts.saturating_sub(1).min(16));
+        let backoff = Backoff::new(config.backoff, config.backoff_max);
         let jitter = self.0.rng.lock().random_range(0.8..1.2);
-        doubled.min(config.backoff_max).mul_f64(jitter)
+        backoff.pause(attempts.saturating_sub(1)).mul_f64(jitter)
     }
 
     /// Asks once, and waits for the answer as long as `request_timeout` allows.

@@ -4,7 +4,10 @@ use std::{fmt, fs, io, sync::Arc, time::Duration};
 
 use ottla_cluster::{Cluster, Controllers};
 use ottla_controller::Request;
-use ottla_core::config::{NodeConfig, REMOTE_URL, RemoteConfig, RemoteStoreConfig};
+use ottla_core::{
+    base::Backoff,
+    config::{NodeConfig, REMOTE_URL, RemoteConfig, RemoteStoreConfig},
+};
 use ottla_log::Dir;
 use ottla_metadata::{ConfigResource, MetadataImage, RemoteRequest};
 use ottla_quorum::Handle;
@@ -180,7 +183,8 @@ pub(super) fn intervals(config: &NodeConfig, image: &MetadataImage) -> (Duration
 
 /// Checks the store periodically, and whenever the metadata about it changes.
 async fn keep(mut keeper: Keeper, location: String, controllers: Controllers, quorum: Handle) {
-    let (mut updates, mut pause) = (quorum.subscribe(), FIRST_RETRY);
+    let mut updates = quorum.subscribe();
+    let mut backoff = Backoff::new(FIRST_RETRY, CHECK_INTERVAL);
     loop {
         let image = quorum.image();
         let (seen, expected) = (recorded(&image), expected(&image, &location));
@@ -201,8 +205,13 @@ async fn keep(mut keeper: Keeper, location: String, controllers: Controllers, qu
             debug!(?outcome, "requested a record of the object store");
         }
         let is_ready = keeper.remote().status() == Status::Ready;
-        let next_check = Instant::now() + if is_ready { CHECK_INTERVAL } else { pause };
-        pause = if is_ready { FIRST_RETRY } else { (pause * 2).min(CHECK_INTERVAL) };
+        let pause = if is_ready {
+            backoff.reset();
+            CHECK_INTERVAL
+        } else {
+            backoff.next_pause()
+        };
+        let next_check = Instant::now() + pause;
         while recorded(&quorum.image()) == seen {
             match time::timeout_at(next_check, updates.next()).await {
                 Ok(None) => return,
@@ -211,7 +220,7 @@ async fn keep(mut keeper: Keeper, location: String, controllers: Controllers, qu
             }
         }
         if recorded(&quorum.image()) != seen {
-            pause = FIRST_RETRY;
+            backoff.reset();
         }
     }
 }

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
 use ottla_cluster::{Controllers, LeaderError};
 use ottla_controller::{Request, Response};
 use ottla_core::{
-    base::{DirectoryId, NodeId, TopicId},
+    base::{Backoff, DirectoryId, NodeId, TopicId},
     protocol::ResponseError,
 };
 use ottla_quorum::Handle;
@@ -25,9 +25,8 @@ use tracing::warn;
 const REQUEST_MAX: usize = 2_250;
 /// How long the controller may take for one answer.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The pauses after attempts that failed, doubled each time.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The pauses after failed requests.
+const BACKOFF: Backoff = Backoff::from_millis(100, 10_000);
 
 /// Why the controller was not told.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +48,7 @@ pub async fn run(
     mut stop: watch::Receiver<bool>,
 ) {
     let mut misplaced = partitions.misplaced();
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF;
     loop {
         tokio::select! {
             _ = stop.wait_for(|stop| *stop) => return,
@@ -66,12 +65,11 @@ pub async fn run(
         match report(node, &quorum, &controllers, &next).await {
             Ok(()) => {
                 partitions.told(&next);
-                pause = PAUSE_MIN;
+                backoff.reset();
             }
             Err(error) => {
                 warn!(%error, "replicas are not assigned to log directories yet");
-                time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                time::sleep(backoff.next_pause()).await;
             }
         }
     }

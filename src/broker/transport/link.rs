@@ -16,7 +16,7 @@ use std::{
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::FutureExt as _;
-use ottla_core::base::NodeId;
+use ottla_core::base::{Backoff, NodeId};
 use parking_lot::Mutex;
 use quinn::ConnectionError;
 use rand::RngExt as _;
@@ -225,7 +225,7 @@ impl Link {
 
     /// Keeps the connection while it is wanted, until the link is retired.
     pub(super) async fn run(self: Arc<Self>, shared: Arc<Shared>) {
-        let mut pause = Pause::new(&shared);
+        let mut pause = Pause::new();
         let mut failure_log = FailureLog::default();
         let mut unanswered = None;
         loop {
@@ -481,24 +481,26 @@ fn until_next_multiple(wall_ms: i64, interval: Duration) -> Duration {
     if rest < interval / 2 { rest + interval } else { rest }
 }
 
-/// Pauses between attempts: longer each time, and never the same for two nodes.
+/// The pauses between attempts, with jitter so that nodes do not dial together.
 struct Pause {
-    next: Duration,
+    /// The attempts that have failed, or `None` if the next pause is skipped.
+    failures: Option<u32>,
 }
 
 impl Pause {
-    const fn new(shared: &Shared) -> Self {
-        Self { next: shared.config.backoff_min }
+    const fn new() -> Self {
+        Self { failures: Some(0) }
     }
 
     const fn reset(&mut self) {
-        self.next = Duration::ZERO;
+        self.failures = None;
     }
 
     fn next(&mut self, shared: &Shared, longest: Duration) -> Duration {
-        let now = self.next;
-        self.next = (now * 2).clamp(shared.config.backoff_min, longest);
-        shared.rng.lock().random_range(now / 2..=now)
+        let backoff = Backoff::new(shared.config.backoff_min, longest);
+        let pause = self.failures.map_or(Duration::ZERO, |failures| backoff.pause(failures));
+        self.failures = Some(self.failures.map_or(0, |failures| failures.saturating_add(1)));
+        shared.rng.lock().random_range(pause / 2..=pause)
     }
 }
 

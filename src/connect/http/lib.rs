@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ottla_connect_api::{Error, Result};
+use ottla_core::base::Backoff;
 use reqwest::{RequestBuilder, StatusCode, Url, header::HeaderValue};
 
 pub use self::{oauth::OAuth2, tls::tls_config};
@@ -17,22 +18,21 @@ pub use self::{oauth::OAuth2, tls::tls_config};
 /// A budget of retries, whose pauses double up to a limit.
 pub struct Retries {
     left: usize,
-    first: Duration,
-    next: Duration,
-    longest: Duration,
+    backoff: Backoff,
 }
 
 impl Retries {
     pub fn new(count: usize, first: Duration, longest: Duration) -> Self {
-        Self { left: count, first, next: first, longest: longest.max(first) }
+        Self { left: count, backoff: Backoff::new(first, longest.max(first)) }
     }
 
     /// Pauses before a retry, or returns false if none is left. A pause is random between the first
     /// and the current length, so that tasks that failed together do not retry together.
     pub async fn wait(&mut self) -> bool {
         let Some(left) = self.left.checked_sub(1) else { return false };
-        tokio::time::sleep(rand::random_range(self.first..=self.next)).await;
-        (self.left, self.next) = (left, self.next.saturating_mul(2).min(self.longest));
+        let pauses = self.backoff.pause(0)..=self.backoff.next_pause();
+        tokio::time::sleep(rand::random_range(pauses)).await;
+        self.left = left;
         true
     }
 }

@@ -26,10 +26,9 @@ use rustix::{
     process::{Resource, getrlimit},
 };
 
-use super::{LogLimit, run_blocking_inline};
+use super::{Backoff, LogLimit, run_blocking_inline};
 
-const BACKOFF_MIN: Duration = Duration::from_millis(1);
-const BACKOFF_MAX: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::from_millis(1, 100);
 
 /// Open files that are kept only for speed.
 pub trait Cache: Send + Sync {
@@ -132,7 +131,9 @@ pub fn clear_caches() {
 /// Any other error of `attempt`.
 pub fn retry<T>(release: impl Fn(), mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     static WARNINGS: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
-    let mut backoff = Duration::ZERO;
+    let mut backoff = BACKOFF;
+    // The first retry is immediate, because `release` may be enough.
+    let mut pause = Duration::ZERO;
     loop {
         let error = match attempt() {
             Err(error) if is_exhausted(&error) => error,
@@ -145,12 +146,12 @@ pub fn retry<T>(release: impl Fn(), mut attempt: impl FnMut() -> io::Result<T>) 
                  (ulimit -n, or LimitNOFILE in systemd) or the system's fs.file-max"
             );
         }
-        if !backoff.is_zero() {
+        if !pause.is_zero() {
             // The tasks that would close descriptors may be queued on this thread.
-            run_blocking_inline(|| thread::sleep(backoff));
+            run_blocking_inline(|| thread::sleep(pause));
         }
         release();
-        backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        pause = backoff.next_pause();
     }
 }
 

@@ -4,6 +4,7 @@
 //! Nothing here knows of Kafka's protocol, of Raft or of file formats.
 
 mod address;
+mod backoff;
 mod blocking;
 mod clock;
 pub mod data_dir;
@@ -28,6 +29,7 @@ pub mod text;
 pub mod varint;
 
 pub use address::host_port;
+pub use backoff::Backoff;
 pub use blocking::{Blocking, BlockingStopped, FurtherDelay, PoolStall};
 pub use blocking::{PoolUsage, lower_thread_priority, run_blocking_inline};
 pub use clock::{Clock, SystemClock, TokioClock};

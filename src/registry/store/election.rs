@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    failure::{Backoff, Failure, within},
+    failure::{Failure, Retries, within},
     link::Link,
 };
 
@@ -126,7 +126,7 @@ impl Member {
 
     /// Stays in the group until the future is dropped.
     pub(super) async fn participate(&mut self) {
-        let mut backoff = Backoff::default();
+        let mut backoff = Retries::default();
         loop {
             let result = match self.generation {
                 None => self.join().await,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kafka_protocol::messages::ApiKey;
 use ottla_client::{ClientError, TransactionError, WireError};
 use ottla_core::{
-    base::{BlockingStopped, LogLimit},
+    base::{Backoff, BlockingStopped, LogLimit},
     protocol::Key,
     service::HostError,
 };
@@ -16,8 +16,7 @@ use super::{
     topic::{TOPIC, Unsuitable},
 };
 
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::from_millis(20, 500);
 /// Shorter outages are normal while nodes start, stop and fail over.
 const WARN_AFTER: Duration = Duration::from_secs(30);
 
@@ -91,23 +90,23 @@ pub(super) async fn within<T>(
     timeout(limit, work).await.unwrap_or(Err(Failure::Timeout(what)))
 }
 
-/// Exponential backoff between consecutive failures.
+/// Pauses between the consecutive failures of a task, and logs them.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
+pub(super) struct Retries {
     failures: u32,
     failing_since: Option<Instant>,
     warnings: LogLimit,
 }
 
-impl Backoff {
+impl Retries {
     pub(super) const fn reset(&mut self) {
         (self.failures, self.failing_since) = (0, None);
     }
 
     pub(super) async fn wait(&mut self) {
-        let delay = BACKOFF_MIN.saturating_mul(1 << self.failures.min(16));
+        let delay = BACKOFF.pause(self.failures);
         self.failures = self.failures.saturating_add(1);
-        sleep(delay.min(BACKOFF_MAX)).await;
+        sleep(delay).await;
     }
 
     /// Logs the failure of a background task, as a warning if it persists, and waits.

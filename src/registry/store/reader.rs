@@ -15,7 +15,7 @@ use tokio::{
 
 use super::{
     Machine,
-    failure::{Backoff, Failure},
+    failure::{Failure, Retries},
     link::Link,
     metrics::Metrics,
     replica::{Replica, Snapshot},
@@ -94,7 +94,7 @@ impl<M: Machine> Reader<M> {
     }
 
     pub(super) async fn run(mut self) {
-        let mut backoff = Backoff::default();
+        let mut backoff = Retries::default();
         loop {
             let Err(error) = self.step().await else {
                 backoff.reset();

@@ -20,7 +20,7 @@ use super::{
     barrier::Barrier,
     batch::Batch,
     election::{Election, Member},
-    failure::{Backoff, Failure, within},
+    failure::{Failure, Retries, within},
     forward::{self, Outcome, WriteError},
     metrics::Metrics,
     reader::{Reader, Status, applied},
@@ -163,7 +163,7 @@ impl<M: Machine> TopicStore<M> {
     async fn read(&self, deadline: Instant) -> Result<Option<Arc<M>>, StoreError> {
         let mut last = Failure::Timeout("the leader of the registry's topic");
         let attempts = async {
-            let mut backoff = Backoff::default();
+            let mut backoff = Retries::default();
             loop {
                 match self.read_once().await {
                     Err(error) if !error.is_lasting() => last = error,
@@ -189,7 +189,7 @@ impl<M: Machine> TopicStore<M> {
     async fn write(&self, command: Bytes) -> Result<Bytes, StoreError> {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let permit = self.admit(&command).ok_or(StoreError::Overloaded)?;
-        let (mut backoff, mut in_doubt) = (Backoff::default(), false);
+        let (mut backoff, mut in_doubt) = (Retries::default(), false);
         loop {
             // The state is read first, because this node may not know of a promotion yet.
             if !in_doubt

@@ -21,7 +21,7 @@ use super::{
     Entry, Machine,
     batch::{Batch, OVERHEAD_BYTES},
     election::Election,
-    failure::{Backoff, Failure, within},
+    failure::{Failure, Retries, within},
     forward::{Outcome, WriteError},
     link::client_config,
     metrics::Metrics,
@@ -114,7 +114,7 @@ impl<M: Machine> Writer<M> {
 
     /// Runs one session after another, until the node stops.
     async fn lead(&mut self) {
-        let mut backoff = Backoff::default();
+        let mut backoff = Retries::default();
         while !*self.stopping.borrow() {
             let Err(error) = self.run_session(&mut backoff).await else { return };
             self.metrics.writer_failures.increment(1);
@@ -123,7 +123,7 @@ impl<M: Machine> Writer<M> {
         }
     }
 
-    async fn run_session(&mut self, backoff: &mut Backoff) -> Result<(), Failure> {
+    async fn run_session(&mut self, backoff: &mut Retries) -> Result<(), Failure> {
         let mut session = within(STEP_TIMEOUT, "the coordinators", self.start_session()).await?;
         loop {
             if self.backlog.is_empty() {

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use ottla_client::{Client, Committed, NewTopic, OffsetSpec, Partition, WireError};
+use ottla_core::base::Backoff;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
@@ -157,15 +158,14 @@ pub(super) async fn clean_up(
 ) {
     let mut attempting = Some(attempting);
     let deadline = Instant::now() + CLEAN_UP_TIMEOUT;
-    let mut backoff = Duration::from_millis(100);
+    let mut backoff = Backoff::from_millis(100, 10_000);
     while let Err(error) = try_clean_up(server, names, deletes_group).await {
         drop(attempting.take());
         if Instant::now() >= deadline {
             tracing::warn!(%error, group = names.group, "cannot clean up a query until the next start");
             return;
         }
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(Duration::from_secs(10));
+        sleep(backoff.next_pause()).await;
     }
 }
 

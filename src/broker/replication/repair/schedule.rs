@@ -10,7 +10,7 @@ use std::{
     ops::Range,
 };
 
-use ottla_core::base::{Offset, TopicPartition};
+use ottla_core::base::{Backoff, Offset, TopicPartition};
 
 use super::subtract;
 
@@ -18,9 +18,8 @@ use super::subtract;
 const ROUNDS_MAX: usize = 4;
 /// For this long after damage is found, a round waits for peers that start or repair themselves.
 const GRACE_MS: u64 = 2_000;
-const BACKOFF_MIN_MS: u64 = 1_000;
 /// Every round reads the damaged segment, so retries become rare.
-const BACKOFF_MAX_MS: u64 = 300_000;
+const BACKOFF: Backoff = Backoff::from_millis(1_000, 300_000);
 /// After the first failure the replica follows again, which truncates an uncommitted range.
 const FAILURES_TO_REPORT: u32 = 2;
 
@@ -38,7 +37,8 @@ struct Replica {
     found_ms: u64,
     /// Failed rounds since damage was last found.
     failures: u32,
-    backoff_ms: u64,
+    /// Failed rounds since the backoff last ended.
+    retries: u32,
     /// When the next round starts. While one runs, this is set only if its result is outdated.
     due_ms: Option<u64>,
 }
@@ -102,7 +102,7 @@ impl Schedule {
     /// Ends the replica's backoff, because a peer may have the range now.
     pub fn retry_now(&mut self, id: TopicPartition, now_ms: u64) {
         if let Some(replica) = self.replicas.get_mut(&id) {
-            replica.backoff_ms = BACKOFF_MIN_MS;
+            replica.retries = 0;
             self.set_due(id, Some(now_ms));
         }
     }
@@ -128,8 +128,8 @@ impl Schedule {
         };
         replica.failures = replica.failures.saturating_add(1);
         let failures = replica.failures;
-        let due_ms = now_ms + replica.backoff_ms;
-        replica.backoff_ms = (replica.backoff_ms * 2).min(BACKOFF_MAX_MS);
+        let due_ms = now_ms + BACKOFF.pause_ms(replica.retries);
+        replica.retries = replica.retries.saturating_add(1);
         self.set_due(id, Some(due_ms));
         if failures == 1 {
             self.effects.push_back(Effect::SetRepairing(id, false));

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use ottla_core::base::{BrokerEpoch, HashMap, NodeId, Offset, TopicPartition};
+use ottla_core::base::{Backoff, BrokerEpoch, HashMap, NodeId, Offset, TopicPartition};
 use ottla_handoff::{batched, next_round, run_inline, wake_after_batch};
 use ottla_transport::{FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender};
 use parking_lot::Mutex;
@@ -34,9 +34,8 @@ use crate::{
 const PUSH_MAX_BYTES: usize = (1 << 31) + 1024;
 /// How long opening a stream may take.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pauses after attempts to open one, doubled each time.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses between attempts to open a stream.
+const BACKOFF: Backoff = Backoff::from_millis(20, 500);
 /// A stream without subscriptions closes within this time, which releases its connection.
 const UNUSED_INTERVAL: Duration = Duration::from_secs(10);
 /// Sessions are numbered within a registration by so many bits.
@@ -188,16 +187,16 @@ impl Upstream {
     async fn run(self: Arc<Self>, opener: Opener) {
         let node = self.node;
         let class = self.class;
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF;
         loop {
             let Some(broker_epoch) = self.wanted() else {
-                pause = PAUSE_MIN;
+                backoff.reset();
                 self.wake.notified().await;
                 continue;
             };
             match opener(node, class, Instant::now() + OPEN_TIMEOUT).await {
                 Ok(stream) => {
-                    pause = PAUSE_MIN;
+                    backoff.reset();
                     let end = self.serve(stream, broker_epoch).await;
                     if let Err(end) = end {
                         debug!(
@@ -212,8 +211,7 @@ impl Upstream {
                         leader = %node, ?class, %error,
                         "cannot open a replication stream to a leader"
                     );
-                    sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    sleep(backoff.next_pause()).await;
                 }
             }
         }

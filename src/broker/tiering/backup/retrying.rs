@@ -11,7 +11,7 @@ use crate::{
     bucket::{
         Bucket, BucketError, Condition, Entry, ErrorKind, Object, Reply, SharedBucket, Version,
     },
-    tier::Backoff,
+    tier::Retry,
 };
 
 /// For how long one request is repeated.
@@ -48,7 +48,7 @@ impl Retrying {
         &self,
         request: impl Fn() -> Reply<'a, T>,
     ) -> Result<T, BucketError> {
-        let (started, mut backoff, mut is_in_doubt) = (Instant::now(), Backoff::default(), false);
+        let (started, mut backoff, mut is_in_doubt) = (Instant::now(), Retry::default(), false);
         loop {
             let mut result = request().await;
             match &result {
@@ -74,7 +74,7 @@ impl Retrying {
         &self,
         error: &BucketError,
         started: Instant,
-        backoff: &mut Backoff,
+        backoff: &mut Retry,
     ) -> Option<Duration> {
         let (now, mut state) = (Instant::now(), self.state.lock());
         let left = state.timeout.saturating_sub(now - started);

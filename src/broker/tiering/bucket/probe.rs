@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ottla_core::base::Backoff;
 use tracing::warn;
 use uuid::Uuid;
 
@@ -95,7 +96,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, BucketError>>>(
             Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Unknown) => {}
             result => return result,
         }
-        tokio::time::sleep(FIRST_PAUSE * (1 << retries)).await;
+        tokio::time::sleep(Backoff::new(FIRST_PAUSE, Duration::MAX).pause(retries)).await;
     }
     request().await
 }

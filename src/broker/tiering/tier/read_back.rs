@@ -12,12 +12,12 @@ use rand::rngs::SmallRng;
 
 use super::{
     action::{Depth, Outcome},
-    backoff::Backoff,
     chunk::Chunk,
     edit::{NeedsPage, Pages},
     keys::ObjectId,
     manifest::{Manifest, Part},
     policy::Now,
+    retry::Retry,
 };
 
 pub(super) const ALL: Range<Offset> = Offset::ZERO..Offset(i64::MAX);
@@ -42,7 +42,7 @@ pub(super) enum Purpose {
 #[derive(Debug, Default)]
 pub(super) struct Entry {
     pub(super) offsets: Range<Offset>,
-    pub(super) retry: Backoff,
+    pub(super) retry: Retry,
     /// The reads that have found damage since the entry was last empty.
     pub(super) damaged_reads: u32,
 }
@@ -167,11 +167,11 @@ impl Queue {
             Outcome::Done => {
                 // The intact start of a damaged range does not end the backoff.
                 if entry.damaged_reads == 0 {
-                    entry.retry = Backoff::default();
+                    entry.retry = Retry::default();
                 }
                 self.retain(read.purpose, read.offsets.end..ALL.end);
             }
-            Outcome::Throttled(until_ms) => entry.retry = Backoff::until(*until_ms),
+            Outcome::Throttled(until_ms) => entry.retry = Retry::until(*until_ms),
             _ => entry.retry.fail(random, now),
         }
     }

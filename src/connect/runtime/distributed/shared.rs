@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use ottla_client::{Client, Record};
 use ottla_connect_api::{Catalog, Error, RunState, Status};
-use ottla_core::base::Clock;
+use ottla_core::base::{Backoff, Clock};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, timeout},
@@ -109,5 +109,5 @@ pub(super) async fn within<T>(
 
 /// The wait after `failures` consecutive failures, from 100 ms to `max`.
 pub(super) fn backoff(failures: u32, max: Duration) -> Duration {
-    (Duration::from_millis(50) * (1 << failures.clamp(1, 16))).min(max)
+    Backoff::new(Duration::from_millis(100), max).pause(failures.saturating_sub(1))
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ottla_client::ClientError;
-use ottla_core::base::RateLimiter;
+use ottla_core::base::{Backoff, RateLimiter};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -93,5 +93,5 @@ pub(super) fn backoff(failures: u32, error: Option<&ClientError>) -> Duration {
     // Repeated logins with wrong credentials can lock the account.
     let is_login = error.is_some_and(|error| error.authentication().is_some());
     let (first_ms, max_ms) = if is_login { (2_000, 60_000) } else { (50, 2_000) };
-    Duration::from_millis((first_ms << failures.saturating_sub(1).min(8)).min(max_ms))
+    Backoff::from_millis(first_ms, max_ms).pause(failures.saturating_sub(1))
 }

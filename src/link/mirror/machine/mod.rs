@@ -21,7 +21,7 @@ mod types;
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use ottla_core::{
-    base::{Offset, Planted, TopicId},
+    base::{Backoff, Offset, Planted, TopicId},
     link::{
         LocalError, MirrorPosition,
         admin::{PartitionState, PartitionStatus},
@@ -54,7 +54,7 @@ const APPEND_MIN_BYTES: usize = 128 << 10;
 const SLOW_APPEND_MS: i64 = 5_000;
 const DELETE_INTERVAL_MS: i64 = 1_000;
 const COMMIT_POLL_MS: i64 = 100;
-const BACKOFF_MS: Range<i64> = 50..2_000;
+const BACKOFF: Backoff = Backoff::from_millis(50, 2_000);
 
 #[derive(Debug)]
 enum Step {
@@ -432,7 +432,7 @@ impl Machine {
     }
 
     fn back_off(&mut self, reason: Arc<str>, now_ms: i64) {
-        let delay_ms = (BACKOFF_MS.start << self.failures.min(8)).min(BACKOFF_MS.end);
+        let delay_ms = BACKOFF.pause_ms(self.failures).cast_signed();
         self.failures = self.failures.saturating_add(1);
         self.retry_at_ms = Some(now_ms + delay_ms);
         self.problem = Some(reason);

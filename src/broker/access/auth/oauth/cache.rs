@@ -9,7 +9,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use metrics::{Counter, counter, describe_counter};
-use ottla_core::base::LogLimit;
+use ottla_core::base::{Backoff, LogLimit};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -137,18 +137,18 @@ async fn refresh<F: Future<Output = Result<KeySet, FetchError>>>(
     demand: Arc<Notify>,
     reporter: Reporter,
 ) {
-    let mut pause = Duration::ZERO;
+    let mut backoff = Backoff::new(schedule.backoff, schedule.max_backoff);
     loop {
         state.send_modify(|state| state.started += 1);
         let mut next = state.borrow().clone();
-        pause = (pause * 2).clamp(schedule.backoff, schedule.max_backoff);
         match fetch().await {
             Ok(keys) => {
                 let has_changed = !keys.has_same_keys(&next.keys);
                 let should_log = has_changed || next.failure.is_some() || !next.is_initialized();
                 reporter.loaded(&keys, should_log);
                 if has_changed {
-                    (next.keys, pause) = (Arc::new(keys), schedule.backoff);
+                    next.keys = Arc::new(keys);
+                    backoff.reset();
                 }
                 next.failure = None;
             }
@@ -157,6 +157,7 @@ async fn refresh<F: Future<Output = Result<KeySet, FetchError>>>(
                 next.failure = Some(Arc::new(error));
             }
         }
+        let pause = backoff.next_pause();
         let has_failed = next.failure.is_some();
         // The rate limit must not delay the periodic refresh.
         let wait = if has_failed { pause } else { pause.min(schedule.interval) };

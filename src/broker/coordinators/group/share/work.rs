@@ -11,7 +11,7 @@ use std::{
 };
 
 use kafka_protocol::error::ResponseError;
-use ottla_core::base::TopicId;
+use ottla_core::base::{Backoff, TopicId};
 use ottla_limits::budget::Owner;
 use ottla_metadata::MetadataImage;
 use tracing::warn;
@@ -284,7 +284,7 @@ impl GroupShard {
     fn back_off_share_work(&mut self, id: &Str, now: Now) -> u32 {
         let max = millis(self.settings.share(&self.topics.image).initialize_retry_interval_ms);
         let job = self.share_jobs.groups.entry(id.clone()).or_default();
-        let backoff = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(job.failures)).min(max);
+        let backoff = Backoff::new(FIRST_BACKOFF, max).pause(job.failures);
         job.failures = job.failures.saturating_add(1);
         self.timers.set(retry_timer(id), now.monotonic + backoff);
         job.failures

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::RngExt;
 
-use super::{Action, Archiver, Backoff, InFlight, Inputs, Outcome, rewrite::Found};
+use super::{Action, Archiver, InFlight, Inputs, Outcome, Retry, rewrite::Found};
 use crate::tier::{
     bug::Bug,
     edit::NeedsPage,
@@ -147,7 +147,7 @@ impl<V: Clone> Archiver<V> {
     fn handle_committed(&mut self, manifest: Manifest, version: V) {
         self.collector.handle_manifest(&manifest);
         (self.manifest, self.version) = (Arc::new(manifest), Some(version));
-        (self.is_reconciled, self.retry) = (true, Backoff::default());
+        (self.is_reconciled, self.retry) = (true, Retry::default());
     }
 
     pub(super) fn handle_loaded(&mut self, found: Option<(Box<Manifest>, V)>, now: Now) {

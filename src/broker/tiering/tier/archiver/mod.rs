@@ -36,7 +36,6 @@ use self::{
 use super::{
     action::{Action, Depth, Inputs, Outcome, Upload, Wait},
     backlog::Backlog,
-    backoff::{Backoff, RETRY_MAX_MS, RETRY_MIN_MS},
     bug::Bug,
     chunk::Chunk,
     edit::{NeedsPage, Pages, Shape},
@@ -48,6 +47,7 @@ use super::{
     read_back::{Purpose, Queue, Read},
     replica::Replica,
     retention,
+    retry::{RETRY_MAX_MS, RETRY_MIN_MS, Retry},
     status::{Problem, Status},
 };
 
@@ -114,9 +114,9 @@ pub struct Archiver<V> {
     /// records that have waited for a whole interval.
     is_overdue: bool,
     collector: Collector,
-    retry: Backoff,
+    retry: Retry,
     /// Separate, so that a store that rejects deletions still gets uploads.
-    delete_retry: Backoff,
+    delete_retry: Retry,
     /// Retention and deletions wait until then, unless their round is still in progress.
     cleanup_at_ms: u64,
     is_cleaning: bool,
@@ -154,8 +154,8 @@ impl<V: Clone> Archiver<V> {
             uploaded_ms: None,
             is_overdue: false,
             collector: Collector::default(),
-            retry: Backoff::default(),
-            delete_retry: Backoff::default(),
+            retry: Retry::default(),
+            delete_retry: Retry::default(),
             cleanup_at_ms: 0,
             is_cleaning: false,
             waited_at: None,
@@ -439,7 +439,7 @@ impl<V: Clone> Archiver<V> {
             (InFlight::Upload { decided, .. }, Outcome::Uploaded(chunk)) => {
                 self.staged.push(chunk);
                 self.staged_decided = decided;
-                self.retry = Backoff::default();
+                self.retry = Retry::default();
             }
             (InFlight::Upload { .. }, Outcome::Sparse) => self.replace(false),
             (InFlight::Upload { object, .. }, outcome) => {
@@ -468,7 +468,7 @@ impl<V: Clone> Archiver<V> {
             (InFlight::PauseCompaction, Outcome::Done) => self.handle_paused(),
             (InFlight::Delete(sweep), Outcome::Done) => {
                 self.collector.handle_swept(sweep);
-                self.delete_retry = Backoff::default();
+                self.delete_retry = Retry::default();
             }
             (InFlight::Delete(_), _) => self.delete_retry.fail(&mut self.random, now),
             _ => self.retry.fail(&mut self.random, now),

@@ -18,13 +18,13 @@ use rand::RngExt;
 
 use super::{Action, Archiver, Depth, InFlight, Inputs, Outcome, Step};
 use crate::tier::{
-    backoff::{Backoff, RETRY_MAX_MS},
     bug::Bug,
     edit::NeedsPage,
     keys::ObjectId,
     manifest::{Garbage, Manifest},
     policy::{Now, Policy},
     read_back::{ALL, Entry, Purpose, Read, Source},
+    retry::{RETRY_MAX_MS, Retry},
     status::Problem,
 };
 
@@ -111,7 +111,7 @@ impl<V: Clone> Archiver<V> {
     pub(super) fn watch_unlisted(&mut self, offset: Offset, now: Now) {
         if self.reads[Purpose::Lost].offsets.is_empty() {
             self.handle_failed_read(offset);
-            self.reads[Purpose::Lost].retry = Backoff::until(now.after(RETRY_MAX_MS));
+            self.reads[Purpose::Lost].retry = Retry::until(now.after(RETRY_MAX_MS));
         }
     }
 
@@ -220,7 +220,7 @@ impl<V: Clone> Archiver<V> {
     }
 
     fn end_lost_check(&mut self, now: Now) {
-        let retry = Backoff::until(now.after(FETCH_CHECK_PAUSE_MS));
+        let retry = Retry::until(now.after(FETCH_CHECK_PAUSE_MS));
         self.reads[Purpose::Lost] = Entry { retry, ..Entry::default() };
         self.verification.has_loaded = false;
     }

@@ -13,14 +13,13 @@ mod verified;
 
 use std::ops::Range;
 
-use ottla_core::base::Offset;
+use ottla_core::base::{Backoff, Offset};
 use rand::{SeedableRng, rngs::SmallRng};
 
 pub(crate) use self::rescue::Rescue;
 use self::verified::{Clearance, Verified};
 use super::{
     action::{Action, Depth, Inputs, Outcome, Wait},
-    backoff::doubled_ms,
     bug::Bug,
     edit::{NeedsPage, Pages},
     keys::Fence,
@@ -192,7 +191,8 @@ impl Follower {
             if log.surplus_end > log.local_start { pressed_ms } else { policy.task_interval_ms };
         let is_suspect = !self.reads[Purpose::Damaged].offsets.is_empty();
         let min_ms = if is_suspect { pressed_ms } else { usual_ms };
-        doubled_ms(min_ms, self.fruitless / 2, usual_ms.saturating_mul(PAUSE_FACTOR_MAX))
+        Backoff::from_millis(min_ms, usual_ms.saturating_mul(PAUSE_FACTOR_MAX))
+            .pause_ms(self.fruitless / 2)
     }
 
     /// `None` ends the round.

@@ -5,10 +5,9 @@
 
 use std::ops::Range;
 
-use ottla_core::base::{LeaderEpoch, Offset};
+use ottla_core::base::{Backoff, LeaderEpoch, Offset};
 
 use crate::tier::{
-    backoff::doubled_ms,
     policy::{Now, Policy},
     replica::Replica,
 };
@@ -16,8 +15,7 @@ use crate::tier::{
 /// How long the damage must persist under one leader.
 const GRACE_MS: u64 = 10_000;
 /// The pause after a request doubles, so that replicas which all fail to upload rarely take turns.
-const PAUSE_MIN_MS: u64 = 5_000;
-const PAUSE_MAX_MS: u64 = 3_600_000;
+const BACKOFF: Backoff = Backoff::from_millis(5_000, 3_600_000);
 
 #[derive(Debug, Default)]
 pub(crate) struct Rescue {
@@ -88,7 +86,7 @@ impl Rescue {
 
     /// The next request needs another failed read-back, so an outage of the store causes none.
     pub(crate) fn handle_requested(&mut self, now: Now) {
-        self.paused_until_ms = now.after(doubled_ms(PAUSE_MIN_MS, self.requests, PAUSE_MAX_MS));
+        self.paused_until_ms = now.after(BACKOFF.pause_ms(self.requests));
         self.requests = self.requests.saturating_add(1);
     }
 

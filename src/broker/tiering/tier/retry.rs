@@ -1,5 +1,6 @@
 //! The retry policy of tiered storage: pauses that double up to a limit, with jitter.
 
+use ottla_core::base::Backoff;
 use rand::{RngExt, rngs::SmallRng};
 
 use super::policy::Now;
@@ -7,19 +8,14 @@ use super::policy::Now;
 pub(super) const RETRY_MIN_MS: u64 = 200;
 pub(super) const RETRY_MAX_MS: u64 = 30_000;
 
-/// `min_ms`, doubled `times` times, and at most `max_ms`.
-pub(super) fn doubled_ms(min_ms: u64, times: u32, max_ms: u64) -> u64 {
-    min_ms.saturating_mul(1 << times.min(32)).min(max_ms)
-}
-
 /// The consecutive failures of one kind of work, and when it may run again.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Backoff {
+pub(crate) struct Retry {
     pub(super) failures: u32,
     until_ms: u64,
 }
 
-impl Backoff {
+impl Retry {
     /// A pause that no failure has caused.
     pub(super) const fn until(until_ms: u64) -> Self {
         Self { failures: 0, until_ms }
@@ -27,7 +23,7 @@ impl Backoff {
 
     /// Counts a failure, and returns the pause before the next attempt.
     pub(crate) fn next_pause_ms(&mut self, random: &mut SmallRng) -> u64 {
-        let most_ms = doubled_ms(RETRY_MIN_MS, self.failures, RETRY_MAX_MS);
+        let most_ms = Backoff::from_millis(RETRY_MIN_MS, RETRY_MAX_MS).pause_ms(self.failures);
         self.failures = self.failures.saturating_add(1);
         random.random_range(most_ms / 2..=most_ms)
     }
