@@ -1,10 +1,7 @@
 //! What the date patterns of `SimpleDateFormat`, Joda-Time and `java.time` have in common: their
 //! quoting, and the English names. The meaning of each letter depends on the dialect.
 
-use jiff::civil::{DateTime, date};
-
 pub const MILLIS_PER_DAY: i64 = 86_400_000;
-pub const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
 pub const MAX_PATTERN_BYTES: usize = 256;
 #[rustfmt::skip]
 pub const MONTHS: [&str; 12] = [

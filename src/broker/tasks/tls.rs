@@ -9,7 +9,7 @@ use metrics::{Counter, counter, describe_counter};
 use ottla_access::net::{ListenError, TlsAcceptor, TlsSettings};
 use ottla_core::{
     base::{
-        Blocking, Clock,
+        Blocking, Clock, calendar,
         reload::{RETRY, Reload, When},
     },
     config::{BrokerLayers, Listener, SecurityProtocol},
@@ -306,7 +306,7 @@ impl Active {
         self.reloads.increment(1);
         info!(
             listener = loaded.source.listener.name, subject = loaded.certificate.subject,
-            valid_until = %date(loaded.expires_ms), "reloaded the TLS settings"
+            valid_until = %calendar::day(loaded.expires_ms), "reloaded the TLS settings"
         );
         (self.loaded, self.warned_at_ms) = (loaded, None);
         Ok(())
@@ -320,7 +320,7 @@ impl Active {
         }
         self.warned_at_ms = Some(now_ms);
         let (listener, valid_until) =
-            (&self.loaded.source.listener.name, date(self.loaded.expires_ms));
+            (&self.loaded.source.listener.name, calendar::day(self.loaded.expires_ms));
         if left_ms <= 0 {
             error!(
                 listener, %valid_until,
@@ -333,9 +333,4 @@ impl Active {
             );
         }
     }
-}
-
-fn date(unix_ms: i64) -> time::Date {
-    time::OffsetDateTime::from_unix_timestamp(unix_ms.div_euclid(1000))
-        .map_or(time::Date::MAX, time::OffsetDateTime::date)
 }

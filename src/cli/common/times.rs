@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use ottla_core::base::{Clock as _, SystemClock};
-use time::{Date, Month, OffsetDateTime};
+use ottla_core::base::{Clock as _, SystemClock, calendar};
 
 /// The time `age` before now in milliseconds since the Unix epoch, or 0 if that is earlier.
 pub(crate) fn ago_ms(age: Duration) -> i64 {
@@ -81,9 +80,8 @@ pub(crate) fn timestamp_ms(text: &str) -> Result<i64, String> {
     };
     let read: toml::value::Datetime = text.parse().map_err(|_| wrong())?;
     let date = read.date.ok_or_else(wrong)?;
-    let date = Month::try_from(date.month)
-        .and_then(|month| Date::from_calendar_date(date.year.into(), month, date.day));
-    let mut seconds = date.map_err(|_| wrong())?.midnight().assume_utc().unix_timestamp();
+    let days = calendar::days_of_date(date.year.into(), date.month.into(), date.day.into());
+    let mut seconds = days.ok_or_else(wrong)? * 86_400;
     let mut millis = 0;
     if let Some(time) = read.time {
         seconds += i64::from(time.hour) * 3600 + i64::from(time.minute) * 60;
@@ -125,12 +123,9 @@ fn check_unit(number: i64) -> Result<(), String> {
 /// Formats milliseconds since the epoch as `2026-01-31T12:00:00Z`. A time outside the years 1970 to
 /// 9999 stays a number.
 pub(crate) fn utc(ms: i64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(ms / 1000).ok();
-    let Some(time) = time.filter(|time| ms >= 0 && time.year() <= 9999) else {
-        return ms.to_string();
-    };
-    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
-    format!("{year}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z", u8::from(month))
+    calendar::utc(ms)
+        .filter(|_| ms >= 0)
+        .map_or_else(|| ms.to_string(), |time| format!("{time:.0}Z"))
 }
 
 #[cfg(test)]

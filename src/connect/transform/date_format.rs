@@ -6,13 +6,11 @@
 
 use std::fmt::Write as _;
 
-use jiff::{
-    SignedDuration,
-    civil::{Date, DateTime},
-};
+use jiff::civil::{Date, DateTime};
 use ottla_connect_api::{Error, Result};
+use ottla_core::base::calendar::{self, EPOCH};
 pub(super) use ottla_data::date_pattern::MILLIS_PER_DAY;
-use ottla_data::date_pattern::{DAYS, EPOCH, MAX_PATTERN_BYTES, MONTHS, Token, tokens};
+use ottla_data::date_pattern::{DAYS, MAX_PATTERN_BYTES, MONTHS, Token, tokens};
 
 const LETTERS: &str = "GyYMLwWDdFEuaHkKhmsSzZX";
 /// The letters that depend on the week, which are not parsed.
@@ -63,7 +61,7 @@ impl DateFormat {
 
     pub(super) fn format(&self, millis: i64) -> Result<String> {
         let out_of_range = || Error::data("the time is outside the years ±9999; check its unit");
-        let time = civil_time(millis).ok_or_else(out_of_range)?;
+        let time = calendar::utc(millis).ok_or_else(out_of_range)?;
         let mut out = String::new();
         for &item in &self.0 {
             match item {
@@ -115,7 +113,7 @@ impl DateFormat {
             }
         }
         if parsed.has_short_year {
-            let now = civil_time(now_ms)?;
+            let now = calendar::utc(now_ms)?;
             let earliest = i64::from(now.year()) - 80;
             parsed.year = earliest + (parsed.year - earliest).rem_euclid(100);
             let start = now.checked_sub(jiff::Span::new().years(80)).ok()?;
@@ -139,10 +137,6 @@ pub(super) struct Reading {
     pub is_out_of_range: bool,
     /// Whether a zone or other text follows, beyond the finer digits that the pattern leaves out.
     pub has_rest: bool,
-}
-
-fn civil_time(millis: i64) -> Option<DateTime> {
-    EPOCH.checked_add(SignedDuration::from_millis(millis)).ok()
 }
 
 fn number(time: DateTime, letter: char, width: usize) -> i16 {

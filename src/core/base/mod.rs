@@ -6,6 +6,7 @@
 mod address;
 mod backoff;
 mod blocking;
+pub mod calendar;
 mod clock;
 pub mod data_dir;
 pub mod descriptors;

@@ -3,11 +3,12 @@
 //! Differs from Kafka: bytes are always Base64, times are always in UTC and keep their milliseconds,
 //! a date before 1970 keeps its day, and a null never becomes its field's default.
 
-use std::{fmt, fmt::Write as _};
+use std::fmt::{self, Write as _};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use bigdecimal::{BigDecimal, num_bigint::Sign};
-use jiff::{SignedDuration, civil::DateTime};
+use jiff::civil::DateTime;
+use ottla_core::base::calendar;
 
 use super::{
     limits::deeper,
@@ -212,5 +213,5 @@ fn instant(schema: &Schema, value: &Value) -> Option<(i64, DateTime)> {
         logical::TIME | logical::TIMESTAMP => value.as_i64()?,
         _ => return None,
     };
-    Some((millis, values::civil_time(SignedDuration::from_millis(millis))?))
+    Some((millis, calendar::utc(millis)?))
 }

@@ -3,14 +3,10 @@
 use std::borrow::Cow;
 
 use bigdecimal::BigDecimal;
-use jiff::{SignedDuration, civil::DateTime};
 use ottla_core::base::error_text::SCRUB_NAMES;
 use ottla_schema::format::plain;
 
-use crate::{
-    api::{Error, Result, Schema, Type, Value, logical},
-    date_pattern::EPOCH,
-};
+use crate::api::{Error, Result, Schema, Type, Value, logical};
 
 pub(super) const MILLIS_PER_DAY: i64 = 86_400_000;
 
@@ -69,11 +65,6 @@ pub(super) fn integer(kind: &Type, number: i64) -> Result<Value> {
         _ => None,
     };
     value.ok_or_else(|| Error::data(format!("the number does not fit the type {}", kind.name())))
-}
-
-/// The time in UTC, if it is within the years ±9999. A `jiff::Timestamp` lacks 9999-12-31.
-pub(super) fn civil_time(since_epoch: SignedDuration) -> Option<DateTime> {
-    EPOCH.checked_add(since_epoch).ok()
 }
 
 pub(super) fn is_decimal(schema: &Schema) -> bool {

@@ -1,6 +1,6 @@
 //! Text forms that requests and responses use: compact JSON and RFC 3339 times.
 
-use time::{Date, Month, OffsetDateTime};
+use ottla_core::base::calendar;
 
 pub(super) use ottla_schema::format::plain::compact_json;
 
@@ -24,11 +24,12 @@ pub(super) fn parse_time(text: &str) -> Option<i64> {
     }
     let digits = fraction.bytes().chain([b'0'; 2]).take(3);
     let millis = digits.fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0'));
-    let small = |number: u16| u8::try_from(number).ok();
-    let month = Month::try_from(small(month)?).ok()?;
-    let date = Date::from_calendar_date(year.into(), month, small(day)?).ok()?;
-    let local = date.with_hms(small(hour)?, small(minute)?, small(second)?).ok()?;
-    let seconds = local.assume_utc().unix_timestamp() - zone_minutes * 60;
+    let days = calendar::days_of_date(year.into(), month.into(), day.into())?;
+    if hour > 23 || minute > 59 || second > 59 {
+        return None;
+    }
+    let minutes = (days * 24 + i64::from(hour)) * 60 + i64::from(minute) - zone_minutes;
+    let seconds = minutes * 60 + i64::from(second);
     (seconds >= 0).then_some(seconds * 1_000 + millis)
 }
 
@@ -43,7 +44,5 @@ fn numbers<const N: usize>(text: &str, separator: char) -> Option<[u16; N]> {
 
 /// Formats milliseconds since the epoch in UTC.
 pub(super) fn format_time(time_ms: i64) -> Option<String> {
-    let time = OffsetDateTime::from_unix_timestamp(time_ms.div_euclid(1_000)).ok()?;
-    let ((hour, minute, second), millis) = (time.to_hms(), time_ms.rem_euclid(1_000));
-    Some(format!("{}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z", time.date()))
+    calendar::rfc3339(time_ms)
 }

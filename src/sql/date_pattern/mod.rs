@@ -10,8 +10,9 @@ mod parse;
 mod zone;
 
 use jiff::{SignedDuration, civil::DateTime, tz::TimeZone};
+use ottla_core::base::calendar::{self, EPOCH};
 pub(crate) use ottla_data::date_pattern::MILLIS_PER_DAY;
-use ottla_data::date_pattern::{DAYS, EPOCH, MAX_PATTERN_BYTES, MONTHS, Token, tokens};
+use ottla_data::date_pattern::{DAYS, MAX_PATTERN_BYTES, MONTHS, Token, tokens};
 
 pub(crate) use self::{
     format::Fields,
@@ -70,7 +71,7 @@ impl DatePattern {
 
 /// The date and time in UTC of `millis` since the epoch.
 pub(crate) fn civil_time(millis: i64) -> Result<DateTime> {
-    EPOCH.checked_add(SignedDuration::from_millis(millis)).map_err(|_| out_of_range())
+    calendar::utc(millis).ok_or_else(out_of_range)
 }
 
 /// Reverses [`civil_time`], and rounds down to a millisecond.

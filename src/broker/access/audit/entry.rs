@@ -6,12 +6,11 @@
 use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
 use ottla_core::{
-    base::{NodeId, log_targets::AUDIT_TARGET},
+    base::{NodeId, calendar, log_targets::AUDIT_TARGET},
     security::acl::{Decision, Operation},
 };
 use ottla_logging::{AUDIT_CHANGE, AUDIT_EVENT};
 use serde::Serialize;
-use time::OffsetDateTime;
 use tracing::{Level, event};
 
 use super::Kind;
@@ -276,8 +275,5 @@ impl Record {
 }
 
 fn rfc3339(time_ms: i64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(time_ms.div_euclid(1000));
-    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (hour, minute, second) = time.to_hms();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{:03}Z", time.date(), time_ms.rem_euclid(1000))
+    calendar::rfc3339(time_ms).unwrap_or_else(|| "1970-01-01T00:00:00.000Z".to_owned())
 }

@@ -109,7 +109,7 @@ pub enum CertError {
         /// The file.
         path: PathBuf,
         /// Its last day.
-        not_after: time::Date,
+        not_after: jiff::civil::Date,
     },
     /// A certificate's time has not begun.
     #[error(
@@ -122,7 +122,7 @@ pub enum CertError {
         /// The file.
         path: PathBuf,
         /// Its first day.
-        not_before: time::Date,
+        not_before: jiff::civil::Date,
     },
     /// The CA did not sign the certificate.
     #[error(

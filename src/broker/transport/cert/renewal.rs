@@ -2,14 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ottla_core::base::{Clock, NodeId};
+use ottla_core::base::{Clock, NodeId, calendar::day};
 use tokio::time::sleep;
 use tracing::{debug, error};
 
 use super::{
     automatic::{DAY_MS, Issued},
     credentials::Credentials,
-    summary::day,
     watch::Metrics,
 };
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ottla_core::base::calendar::day;
 use serde::Serialize;
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer as _};
 
@@ -61,7 +62,7 @@ impl Summary {
 
     /// The day of its end, in UTC.
     #[must_use]
-    pub fn last_day(&self) -> time::Date {
+    pub fn last_day(&self) -> jiff::civil::Date {
         day(self.not_after_ms)
     }
 
@@ -82,12 +83,6 @@ fn address(octets: &[u8]) -> Option<String> {
     let v4 = <[u8; 4]>::try_from(octets).map(std::net::IpAddr::from);
     let v6 = || <[u8; 16]>::try_from(octets).map(std::net::IpAddr::from);
     v4.or_else(|_| v6()).ok().map(|address| address.to_string())
-}
-
-/// The day on which a time falls, in UTC.
-pub(super) fn day(unix_ms: i64) -> time::Date {
-    time::OffsetDateTime::from_unix_timestamp(unix_ms.div_euclid(1000))
-        .map_or(time::Date::MAX, time::OffsetDateTime::date)
 }
 
 /// The certificates in a file.

@@ -5,12 +5,13 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Durat
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use ottla_core::base::{
     Blocking, Clock, NodeId,
+    calendar::day,
     reload::{Reload, When},
 };
 use tokio::{sync::Notify, time};
 use tracing::{error, info, warn};
 
-use super::{credentials::Credentials, error::CertError, files::Files, summary::day};
+use super::{credentials::Credentials, error::CertError, files::Files};
 
 /// How long before its end a certificate is warned of.
 pub(crate) const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);

@@ -3,14 +3,13 @@
 use std::fmt;
 
 use ottla_connect_api::{Error, Result};
+use ottla_core::base::calendar::civil_from_days;
 use serde::{Deserialize, Serialize};
 
 use super::{Literal, Schema, Type};
 
 pub(super) const FIRST_FIELD_ID: i32 = 1000;
 const HOUR_MICROS: i64 = 3_600_000_000;
-/// The Gregorian calendar repeats after 400 years, which have this many days.
-const ERA_DAYS: i64 = 146_097;
 
 /// One value for each field of a spec.
 pub(crate) type PartitionValues = Vec<Option<Literal>>;
@@ -69,16 +68,13 @@ impl Transform {
 
     fn of_day(&self, day: i64) -> Option<Literal> {
         let months = || {
-            let seconds = day.rem_euclid(ERA_DAYS) * 86_400;
-            let date =
-                jiff::tz::Offset::UTC.to_datetime(jiff::Timestamp::from_second(seconds).ok()?);
-            let years = day.div_euclid(ERA_DAYS) * 400 + i64::from(date.year()) - 1970;
-            Some(years * 12 + i64::from(date.month()) - 1)
+            let (year, month, _) = civil_from_days(day);
+            (year - 1970) * 12 + month - 1
         };
         match self {
             Self::Day => int(day),
-            Self::Month => int(months()?),
-            Self::Year => int(months()?.div_euclid(12)),
+            Self::Month => int(months()),
+            Self::Year => int(months().div_euclid(12)),
             _ => None,
         }
     }

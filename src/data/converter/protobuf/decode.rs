@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use bigdecimal::num_bigint::BigInt;
 use bytes::Bytes;
 use jiff::{SignedDuration, civil::Date};
-use ottla_core::base::varint;
+use ottla_core::base::{calendar, varint};
 use ottla_schema::protobuf::{Reader, WireError, WireType};
 use serde_json::Value as Json;
 
@@ -227,7 +227,7 @@ impl Decoder<'_> {
                 let [seconds, nanos] = integers(bytes)?;
                 let time = SignedDuration::from_secs(seconds)
                     .checked_add(SignedDuration::from_nanos(nanos))
-                    .and_then(values::civil_time);
+                    .and_then(calendar::civil_time);
                 let mut text = String::with_capacity("-009999-12-31T23:59:59.999999999Z".len());
                 write!(text, "{}Z", time.ok_or_else(out_of_range)?).map_err(Error::data)?;
                 Ok(Value::from(&*text))

@@ -1,7 +1,6 @@
 //! Writes values in Protobuf's binary encoding.
 
-use jiff::SignedDuration;
-use ottla_core::base::varint;
+use ottla_core::base::{calendar, varint};
 use ottla_schema::protobuf::{Tag, WireType};
 
 use super::{Cardinality, Enum, Layout, Member, Options, Scalar, Shape, Slot};
@@ -79,7 +78,7 @@ impl Encoder<'_> {
             }
             (Shape::Date, _) => {
                 let millis = integer()?.saturating_mul(MILLIS_PER_DAY);
-                let date = values::civil_time(SignedDuration::from_millis(millis))
+                let date = calendar::utc(millis)
                     .ok_or_else(|| Error::data("the date is not within the years ±9999"))?;
                 self.integers(&[date.year().into(), date.month().into(), date.day().into()]);
             }

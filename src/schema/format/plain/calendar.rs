@@ -1,8 +1,7 @@
 //! Dates and times as RFC 3339 text, in the years 0 to 9999.
 
-use time::{Date, Month};
+use ottla_core::base::calendar;
 
-const UNIX_EPOCH_JULIAN_DAY: i64 = 2_440_588;
 const SECOND_NANOS: i128 = 1_000_000_000;
 const DAY_NANOS: i128 = 86_400 * SECOND_NANOS;
 
@@ -63,9 +62,8 @@ const fn unit(digits: u32) -> i128 {
 }
 
 fn format_date(days: i64) -> Option<String> {
-    let date = Date::from_julian_day(days.checked_add(UNIX_EPOCH_JULIAN_DAY)?.try_into().ok()?);
-    let (year, month, day) = date.ok()?.to_calendar_date();
-    (0..=9999).contains(&year).then(|| format!("{year:04}-{:02}-{day:02}", u8::from(month)))
+    let date = calendar::utc(days.checked_mul(86_400_000)?)?.date();
+    (date.year() >= 0).then(|| date.to_string())
 }
 
 fn format_time(nanos: i128, digits: u32) -> Option<String> {
@@ -90,9 +88,7 @@ pub(in crate::format) fn numbers<const N: usize>(
 
 fn parse_date(text: &str) -> Option<i64> {
     let [year, month, day] = numbers(text, '-', [4, 2, 2])?;
-    let month = Month::try_from(u8::try_from(month).ok()?).ok()?;
-    let date = Date::from_calendar_date(year.into(), month, day.try_into().ok()?).ok()?;
-    Some(i64::from(date.to_julian_day()) - UNIX_EPOCH_JULIAN_DAY)
+    calendar::days_of_date(year.into(), month.into(), day.into())
 }
 
 fn parse_time(text: &str) -> Option<i128> {

@@ -3,11 +3,11 @@
 
 use std::fs;
 
+use jiff::{SignedDuration, Timestamp};
 use ottla_core::tls::FileValues;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::json;
 use tempfile::TempDir;
-use time::OffsetDateTime;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{mock::*, *};
@@ -122,9 +122,8 @@ impl World {
     /// Makes the service issue the token `name`, in the format of the service that a request is for.
     fn issue(&self, name: &'static str, seconds: i64) {
         self.service.handle(move |request| {
-            let at = OffsetDateTime::now_utc() + time::Duration::seconds(seconds);
-            let (hour, minute, second) = at.to_hms();
-            let expiry = format!("{}T{hour:02}:{minute:02}:{second:02}.5Z", at.date());
+            let at = Timestamp::now() + SignedDuration::from_secs(seconds);
+            let expiry = format!("{at:.0}").replace('Z', ".5Z");
             let is_aws = header(request, "authorization").or(header(request, "x-aws-ec2-metadata-token"));
             let text = match request.uri().path() {
                 "/latest/api/token" => "session".to_owned(),

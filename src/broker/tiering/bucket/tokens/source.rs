@@ -3,12 +3,12 @@
 use std::{path::PathBuf, time::Duration};
 
 use axum::http::Request;
+use jiff::{Timestamp, fmt::temporal::Pieces};
 use object_store::client::{HttpErrorKind, HttpRequest, HttpService};
-use ottla_core::security::Properties;
+use ottla_core::{base::calendar::EPOCH, security::Properties};
 use parking_lot::Mutex;
 use reqwest::Url;
 use serde_json::Value;
-use time::{Date, Month, OffsetDateTime};
 use tracing::info;
 
 use crate::bucket::{
@@ -198,18 +198,14 @@ async fn blocking<T: Send + 'static>(
 }
 
 fn until(unix_seconds: i64) -> Duration {
-    let left = unix_seconds.saturating_sub(OffsetDateTime::now_utc().unix_timestamp());
+    let left = unix_seconds.saturating_sub(Timestamp::now().as_second());
     Duration::from_secs(left.try_into().unwrap_or(0))
 }
 
 /// The time left until a time in the format of RFC 3339.
 pub(super) fn lifetime(expiry: &str) -> Option<Duration> {
-    let number = |start: usize| expiry.get(start..start + 2)?.parse::<u8>().ok();
-    let (year, month) = (expiry.get(..4)?.parse().ok()?, Month::try_from(number(5)?).ok()?);
-    let date = Date::from_calendar_date(year, month, number(8)?).ok()?;
-    let time = date.with_hms(number(11)?, number(14)?, number(17)?).ok()?.assume_utc();
-    let zone = expiry.get(19..)?.trim_start_matches(|it: char| it == '.' || it.is_ascii_digit());
-    let offset =
-        if zone == "Z" { 0 } else { i64::from(zone.replace(':', "").parse::<i16>().ok()?) };
-    Some(until(time.unix_timestamp() - offset / 100 * 3_600 - offset % 100 * 60))
+    // Not a `Timestamp`, which lacks 9999-12-31.
+    let pieces = Pieces::parse(expiry).ok()?;
+    let local = pieces.date().to_datetime(pieces.time()?).duration_since(EPOCH);
+    Some(until(local.as_secs() - i64::from(pieces.to_numeric_offset()?.seconds())))
 }
