@@ -1,4 +1,4 @@
-//! The JSON parser for schemas and for the converters' payloads.
+//! The JSON parser for schemas, plain JSON and the converters' payloads.
 //!
 //! `serde_json` keeps neither the order of members, nor their offsets, nor the digits of numbers.
 //! This parser passes all three to a [`Tree`], which keeps those that it needs.
@@ -49,17 +49,17 @@ type Result<T> = std::result::Result<T, SyntaxError>;
 #[derive(Debug)]
 pub struct Document<T> {
     pub root: T,
-    /// Whether an object has lost a value, because a later member had the same name.
-    pub has_repeated_name: bool,
+    /// The first name with which an object has lost a value, because a later member had it too.
+    pub repeated_name: Option<String>,
 }
 
 /// Parses one value, in which at most `nesting` arrays and objects enclose each other.
 pub fn parse<'a, T: Tree<'a>>(text: &'a str, nesting: usize) -> Result<Document<T>> {
     let mut parser =
-        Parser { text, position: 0, values: 0, has_repeated_name: false, tree: PhantomData };
+        Parser { text, position: 0, values: 0, repeated_name: None, tree: PhantomData };
     let root = parser.value(nesting)?;
     match parser.peek() {
-        None => Ok(Document { root, has_repeated_name: parser.has_repeated_name }),
+        None => Ok(Document { root, repeated_name: parser.repeated_name }),
         Some(_) => Err(parser.error("text follows the value")),
     }
 }
@@ -68,7 +68,7 @@ struct Parser<'a, T> {
     text: &'a str,
     position: usize,
     values: usize,
-    has_repeated_name: bool,
+    repeated_name: Option<String>,
     tree: PhantomData<T>,
 }
 
@@ -119,9 +119,15 @@ impl<'a, T: Tree<'a>> Parser<'a, T> {
             members.push((name, self.value(nesting)?));
         }
         if may_repeat {
-            let count = members.len();
-            members = members.into_iter().collect::<IndexMap<_, _>>().into_iter().collect();
-            self.has_repeated_name |= members.len() < count;
+            let mut distinct = IndexMap::with_capacity(members.len());
+            for (name, value) in members {
+                let (index, replaced) = distinct.insert_full(name, value);
+                if replaced.is_some() && self.repeated_name.is_none() {
+                    self.repeated_name =
+                        distinct.get_index(index).map(|(name, _)| name.to_string());
+                }
+            }
+            members = distinct.into_iter().collect();
         }
         Ok(members)
     }

@@ -7,7 +7,7 @@ pub(crate) type Rule = (&'static str, &'static str);
 #[rustfmt::skip]
 const CORE: &[Rule] = &[
     // ID and offset newtypes, `Clock`, `Blocking`, DNS cache, file descriptor retries, maps with
-    // deterministic order, RE2 and Java patterns.
+    // deterministic order, RE2 and Java patterns, varints, backoff, rate limits and the calendar.
     ("base", ""),
     // Record batches, framing, API table, generated codecs, shape guard, compression, Fetch
     // encoder.
@@ -55,7 +55,7 @@ pub(crate) const LAYERED: &[(&str, &[Rule])] = &[
 
 /// The code that does no I/O and reads no clock, as a path in `src` and the exceptions below it.
 pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
-    ("core/security", &["acl/benchmark", "first_users"]),
+    ("core/security", &["first_users"]),
     ("core/protocol/shape", &[]),
     ("core/protocol/validate", &[]),
     ("broker/limits/quota", &[]),

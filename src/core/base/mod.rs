@@ -1,5 +1,5 @@
 //! What every module shares: identities and offsets as newtypes, the clock, the pool for blocking
-//! I/O, the DNS cache and maps with a replayable order.
+//! I/O, the DNS cache, maps with a replayable order, varints, backoff, rate limits and the calendar.
 //!
 //! Nothing here knows of Kafka's protocol, of Raft or of file formats.
 

@@ -1,5 +1,4 @@
-//! The JSON of an Avro schema or a JSON Schema, with the order of members and the offset of each
-//! value.
+//! The JSON of a schema or of a plain value, with the order of members and the offset of each value.
 
 use indexmap::IndexMap;
 use serde_json::{Number, Value};
@@ -62,6 +61,26 @@ impl Json {
         match &self.node {
             Node::String(text) => Some(text),
             _ => None,
+        }
+    }
+
+    /// The text of a number or of a string.
+    pub(super) fn text(&self) -> Option<&str> {
+        match &self.node {
+            Node::Number(text) | Node::String(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// For error messages.
+    pub(super) fn describe(&self) -> String {
+        match &self.node {
+            Node::Null => "null".to_owned(),
+            Node::Boolean(flag) => flag.to_string(),
+            Node::Number(text) => format!("{text:.50}"),
+            Node::String(_) => "a string".to_owned(),
+            Node::Array(_) => "an array".to_owned(),
+            Node::Object(_) => "an object".to_owned(),
         }
     }
 

@@ -40,12 +40,13 @@ impl<'a> Json<'a> {
         if tracker.is_exact() && has_half_surrogate(text) {
             tracker.lose(Loss::ReplacedText, "a JSON string has half of a surrogate pair")?;
         }
-        let Document { root, has_repeated_name } =
+        let Document { root, repeated_name } =
             json::parse(text.strip_prefix('\u{feff}').unwrap_or(text), MAX_NESTING).map_err(
                 |SyntaxError { offset, problem }| {
                     Error::data(format!("invalid JSON at byte {offset}: {problem}"))
                 },
             )?;
+        let has_repeated_name = repeated_name.is_some();
         tracker.losses.set(Losses { has_repeated_name, ..Losses::default() });
         if has_repeated_name {
             tracker.lose(Loss::DroppedField, "a JSON object has two members with the same name")?;

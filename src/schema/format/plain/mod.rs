@@ -8,12 +8,13 @@
 
 pub(super) mod calendar;
 pub(super) mod decimal;
-pub(super) mod tree;
+mod tree;
 
 use std::cmp::Ordering;
 
-use super::{Parsed, PayloadError, Schema, guarded};
 use decimal::Decimal;
+
+use super::{Parsed, PayloadError, Schema, guarded};
 
 /// The longest plain JSON of one payload, which repeats names that the payload does not hold.
 pub(super) const OUTPUT_BYTES: usize = 128 << 20;

@@ -19,7 +19,8 @@ use super::{
 };
 use crate::format::{
     PayloadError,
-    plain::{calendar::Temporal, decimal, tree::Json},
+    plain::{calendar::Temporal, decimal},
+    syntax::{Json, Node},
 };
 
 /// The members of a duration, in the order of their bytes.
@@ -36,7 +37,7 @@ impl AvroSchema {
         Ok(print::print(&self.graph, &value, BadValue::IsMarked)?)
     }
 
-    pub(in crate::format) fn encode_plain(&self, json: &Json<'_>) -> Result<Vec<u8>, PayloadError> {
+    pub(in crate::format) fn encode_plain(&self, json: &Json) -> Result<Vec<u8>, PayloadError> {
         self.encode(&parse::parse(&self.graph, json)?, None)
     }
 }
@@ -158,14 +159,14 @@ impl Shape {
         }
     }
 
-    const fn of_json(json: &Json<'_>) -> Self {
-        match json {
-            Json::Null => Self::Null,
-            Json::Boolean(_) => Self::Boolean,
-            Json::Number(_) => Self::Number,
-            Json::String(_) => Self::String,
-            Json::Array(_) => Self::Array,
-            Json::Object(_) => Self::Object,
+    const fn of_json(json: &Json) -> Self {
+        match &json.node {
+            Node::Null => Self::Null,
+            Node::Boolean(_) => Self::Boolean,
+            Node::Number(_) => Self::Number,
+            Node::String(_) => Self::String,
+            Node::Array(_) => Self::Array,
+            Node::Object(_) => Self::Object,
         }
     }
 }

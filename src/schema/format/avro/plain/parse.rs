@@ -16,7 +16,8 @@ use crate::format::{
         quoted,
     },
     limits,
-    plain::{decimal::Decimal, tree::Json},
+    plain::decimal::Decimal,
+    syntax::{Json, Node},
 };
 
 /// The work of one conversion, in bytes. Nested bare unions can make it exponential.
@@ -27,7 +28,7 @@ const WORK_PER_MISMATCH: usize = 64;
 /// A few digits with an exponent can stand for a long number.
 const WORK_PER_DECIMAL_BYTE: usize = 32;
 
-pub(super) fn parse(graph: &Graph, json: &Json<'_>) -> Result<Value, Mismatch> {
+pub(super) fn parse(graph: &Graph, json: &Json) -> Result<Value, Mismatch> {
     Parser { graph, work: 0 }.value(graph.root, json, 0)
 }
 
@@ -47,7 +48,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn value(&mut self, id: TypeId, json: &Json<'_>, depth: usize) -> Result<Value, Mismatch> {
+    fn value(&mut self, id: TypeId, json: &Json, depth: usize) -> Result<Value, Mismatch> {
         if depth > limits::DEPTH {
             return Err(Mismatch::too_deep());
         }
@@ -56,8 +57,8 @@ impl Parser<'_> {
         if let Some(logical) = Logical::of(current) {
             return self.logical(logical, current, json);
         }
-        match (&current.kind, json) {
-            (Kind::Primitive(Primitive::Bytes) | Kind::Fixed(_), Json::String(text)) => {
+        match (&current.kind, &json.node) {
+            (Kind::Primitive(Primitive::Bytes) | Kind::Fixed(_), Node::String(text)) => {
                 let bytes = BASE64_STANDARD.decode(text).map_err(|_| expected("base64", json))?;
                 match current.kind {
                     Kind::Fixed(size) if size != bytes.len() => Err(Mismatch::new(format!(
@@ -70,21 +71,21 @@ impl Parser<'_> {
             (Kind::Primitive(kind), _) => {
                 primitive(*kind, json).ok_or_else(|| expected(kind.keyword(), json))
             }
-            (Kind::Enum(symbols), Json::String(symbol)) if symbols.symbols.contains(symbol) => {
+            (Kind::Enum(symbols), Node::String(symbol)) if symbols.symbols.contains(symbol) => {
                 Ok(symbol.as_str().into())
             }
-            (Kind::Enum(_), Json::String(symbol)) => Err(Mismatch::new(format!(
+            (Kind::Enum(_), Node::String(symbol)) => Err(Mismatch::new(format!(
                 "{} has no symbol {}",
                 current.describe(),
                 quoted(symbol)
             ))),
-            (Kind::Array(item), Json::Array(items)) => (items.iter().enumerate())
+            (Kind::Array(item), Node::Array(items)) => (items.iter().enumerate())
                 .map(|(at, json)| self.value(*item, json, depth + 1).map_err(|it| it.within(at)))
                 .collect(),
-            (Kind::Map(item), Json::Object(members)) => {
+            (Kind::Map(item), Node::Object(members)) => {
                 members.iter().map(|(key, json)| self.member(key, *item, json, depth)).collect()
             }
-            (Kind::Record(record), Json::Object(members)) => self.record(record, members, depth),
+            (Kind::Record(record), Node::Object(members)) => self.record(record, members, depth),
             (Kind::Union(branches), _) => self.union(branches, json, depth),
             _ => Err(expected(&current.describe(), json)),
         }
@@ -94,7 +95,7 @@ impl Parser<'_> {
         &mut self,
         name: &str,
         id: TypeId,
-        json: &Json<'_>,
+        json: &Json,
         depth: usize,
     ) -> Result<(String, Value), Mismatch> {
         self.charge(name.len())?;
@@ -105,7 +106,7 @@ impl Parser<'_> {
     fn record(
         &mut self,
         record: &Record,
-        members: &IndexMap<String, Json<'_>>,
+        members: &IndexMap<String, Json>,
         depth: usize,
     ) -> Result<Value, Mismatch> {
         self.charge(members.len() + record.fields.len())?;
@@ -123,16 +124,11 @@ impl Parser<'_> {
         Ok(fields.into())
     }
 
-    fn union(
-        &mut self,
-        branches: &[TypeId],
-        json: &Json<'_>,
-        depth: usize,
-    ) -> Result<Value, Mismatch> {
+    fn union(&mut self, branches: &[TypeId], json: &Json, depth: usize) -> Result<Value, Mismatch> {
         self.charge(branches.len())?;
         let graph = self.graph;
         let mut closest = None;
-        if let Json::Object(members) = json
+        if let Node::Object(members) = &json.node
             && let (1, Some((tag, inner))) = (members.len(), members.first())
             && let Some(branch) = branches.iter().find(|branch| graph[**branch].name() == tag)
         {
@@ -179,7 +175,7 @@ impl Parser<'_> {
     fn attempt(
         &mut self,
         branch: TypeId,
-        json: &Json<'_>,
+        json: &Json,
         depth: usize,
     ) -> Result<Result<Value, Mismatch>, Mismatch> {
         let name = self.graph[branch].name();
@@ -193,7 +189,7 @@ impl Parser<'_> {
         }))
     }
 
-    fn logical(&mut self, logical: Logical, of: &Type, json: &Json<'_>) -> Result<Value, Mismatch> {
+    fn logical(&mut self, logical: Logical, of: &Type, json: &Json) -> Result<Value, Mismatch> {
         match logical {
             Logical::Decimal { precision, scale } => {
                 let mut bytes = self.unscaled(&decimal(json)?, scale, Some(precision))?;
@@ -226,8 +222,8 @@ impl Parser<'_> {
                     text.into()
                 })
             }
-            Logical::Temporal(temporal) => match (json, &of.kind) {
-                (Json::String(text), _) => temporal.parse(text).map(Value::from),
+            Logical::Temporal(temporal) => match (&json.node, &of.kind) {
+                (Node::String(text), _) => temporal.parse(text).map(Value::from),
                 (_, Kind::Primitive(kind)) => primitive(*kind, json),
                 _ => None,
             }
@@ -251,39 +247,39 @@ impl Parser<'_> {
     }
 }
 
-fn decimal(json: &Json<'_>) -> Result<Decimal, Mismatch> {
+fn decimal(json: &Json) -> Result<Decimal, Mismatch> {
     json.text().and_then(Decimal::parse).ok_or_else(|| expected("a decimal such as 19.99", json))
 }
 
-fn integer<T: TryFrom<i128>>(json: &Json<'_>) -> Option<T> {
-    let Json::Number(text) = json else { return None };
+fn integer<T: TryFrom<i128>>(json: &Json) -> Option<T> {
+    let Node::Number(text) = &json.node else { return None };
     text.parse().ok().or_else(|| Decimal::parse(text)?.to_integer())?.try_into().ok()
 }
 
-fn duration(json: &Json<'_>) -> Option<Value> {
-    let Json::Object(members) = json else { return None };
+fn duration(json: &Json) -> Option<Value> {
+    let Node::Object(members) = &json.node else { return None };
     let part = |name| integer(members.get(name)?).map(u32::to_le_bytes);
     let parts: Vec<_> = DURATION_PARTS.into_iter().map(part).collect::<Option<_>>()?;
     (members.len() == parts.len()).then(|| from_bytes(parts.as_flattened()))
 }
 
-fn primitive(kind: Primitive, json: &Json<'_>) -> Option<Value> {
+fn primitive(kind: Primitive, json: &Json) -> Option<Value> {
     let finite = |number: f64| number.is_finite().then(|| number.into());
-    match (kind, json) {
-        (Primitive::Null, Json::Null) => Some(Value::Null),
-        (Primitive::Boolean, Json::Boolean(flag)) => Some((*flag).into()),
+    match (kind, &json.node) {
+        (Primitive::Null, Node::Null) => Some(Value::Null),
+        (Primitive::Boolean, Node::Boolean(flag)) => Some((*flag).into()),
         (Primitive::Int, _) => integer::<i32>(json).map(Value::from),
         (Primitive::Long, _) => integer::<i64>(json).map(Value::from),
-        (Primitive::Float, Json::Number(text)) => finite(text.parse::<f32>().ok()?.into()),
-        (Primitive::Double, Json::Number(text)) => finite(text.parse().ok()?),
-        (Primitive::Float | Primitive::Double, Json::String(text)) => {
+        (Primitive::Float, Node::Number(text)) => finite(text.parse::<f32>().ok()?.into()),
+        (Primitive::Double, Node::Number(text)) => finite(text.parse().ok()?),
+        (Primitive::Float | Primitive::Double, Node::String(text)) => {
             matches!(&**text, "NaN" | "Infinity" | "-Infinity").then(|| text.as_str().into())
         }
-        (Primitive::String, Json::String(text)) => Some(text.as_str().into()),
+        (Primitive::String, Node::String(text)) => Some(text.as_str().into()),
         _ => None,
     }
 }
 
-fn expected(wanted: &str, json: &Json<'_>) -> Mismatch {
+fn expected(wanted: &str, json: &Json) -> Mismatch {
     Mismatch::new(format!("expected {wanted}, but found {}", json.describe()))
 }

@@ -16,10 +16,7 @@ use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, Value as Dynamic};
 use serde_json::{Map, Value};
 
 use super::{ProtobufSchema, compile::shorten, indexes, partial};
-use crate::format::{
-    PayloadError,
-    plain::{decimal, tree::Json},
-};
+use crate::format::{PayloadError, plain::decimal, syntax::Json};
 
 const DECIMAL: &str = "confluent.type.Decimal";
 const TEXT_DECIMAL: &str = "google.type.Decimal";
@@ -48,7 +45,7 @@ impl ProtobufSchema {
 
     pub(in crate::format) fn encode_plain(
         &self,
-        json: &Json<'_>,
+        json: &Json,
         name: Option<&str>,
     ) -> Result<Vec<u8>, PayloadError> {
         let message = indexes::find(&self.compiled.file, name)?;

@@ -10,16 +10,18 @@ use super::{
     BASE64, DATE, DECIMAL, Fault, Slot, TEXT_DECIMAL, TIME_OF_DAY, is_integer, is_well_known,
     packed_type, wrapped,
 };
-use crate::format::plain::{
-    calendar::{Temporal, numbers},
-    decimal::Decimal,
-    tree::Json,
+use crate::format::{
+    plain::{
+        calendar::{Temporal, numbers},
+        decimal::Decimal,
+    },
+    syntax::{Json, Node},
 };
 
 /// The unscaled values of one message. A few digits with an exponent can stand for a long number.
 const DECIMAL_BYTES: usize = 4 << 20;
 
-pub(super) fn parse(message: &MessageDescriptor, json: &Json<'_>) -> Result<Value, Fault> {
+pub(super) fn parse(message: &MessageDescriptor, json: &Json) -> Result<Value, Fault> {
     Parser { decimal_bytes: 0 }.value(Some(&Slot::of(Kind::Message(message.clone()))), json)
 }
 
@@ -29,32 +31,32 @@ struct Parser {
 
 impl Parser {
     /// Without a slot, the value is passed on as it is.
-    fn value(&mut self, slot: Option<&Slot>, json: &Json<'_>) -> Result<Value, Fault> {
+    fn value(&mut self, slot: Option<&Slot>, json: &Json) -> Result<Value, Fault> {
         let message = slot.and_then(|slot| slot.kind.as_message());
         if let (Some(slot), Some(message), Some(text)) = (slot, message, json.text())
             && let Some(value) = self.special(slot, message, text)?
         {
             return Ok(value);
         }
-        Ok(match json {
-            Json::Null => Value::Null,
-            Json::Boolean(flag) => (*flag).into(),
-            Json::String(text) => text.as_str().into(),
-            Json::Number(text) => {
+        Ok(match &json.node {
+            Node::Null => Value::Null,
+            Node::Boolean(flag) => (*flag).into(),
+            Node::String(text) => text.as_str().into(),
+            Node::Number(text) => {
                 let kind = message.and_then(wrapped).or_else(|| slot.map(|it| it.kind.clone()));
                 number(kind.as_ref(), text).ok_or_else(|| {
                     Fault::new(format!("{} does not fit the type", json.describe()))
                 })?
             }
-            Json::Array(items) => (items.iter().enumerate())
+            Node::Array(items) => (items.iter().enumerate())
                 .map(|(index, item)| self.value(slot, item).map_err(|fault| fault.within(index)))
                 .collect::<Result<_, _>>()?,
-            Json::Object(members) => {
+            Node::Object(members) => {
                 let url = members.get("@type").and_then(Json::text);
                 let packed = message.and_then(|message| packed_type(message, url));
                 let packed = packed.map(|packed| Slot::of(Kind::Message(packed)));
                 let (parent, mut seen) = (packed.as_ref().or(slot), BTreeSet::new());
-                let member = |(name, json): (&String, &Json<'_>)| {
+                let member = |(name, json): (&String, &Json)| {
                     if parent.and_then(|it| identity(it, name)).is_some_and(|it| !seen.insert(it)) {
                         let problem = "the member is repeated in another spelling; remove one";
                         return Err(Fault::new(problem).within(name));
