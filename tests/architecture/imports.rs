@@ -90,8 +90,7 @@ fn state_machines_do_no_io() {
         };
         seen.insert(path);
         let file = module.strip_prefix(path).unwrap().to_str().unwrap();
-        let is_test = file.ends_with("tests") || file.ends_with("simulation");
-        if is_test || exceptions.iter().any(|it| file.starts_with(it)) {
+        if exceptions.iter().any(|it| file.starts_with(it)) {
             continue;
         }
         let code = without_comments(source.product_code());

@@ -7,8 +7,7 @@ use ottla_connect_api::{
     Config, ConfigDef, Data, Environment, Error, Importance, Key, KeyType, Lossy, LossyModes,
     Plugin, Record, Result, Schema, SchemaCache, SchemaRef, Transform, Type, Value, logical,
 };
-use ottla_core::base::Clock;
-use ottla_data::date_pattern::EPOCH;
+use ottla_core::base::{Clock, calendar::EPOCH};
 
 use super::{
     Nulls, Side,

@@ -9,7 +9,7 @@ mod format;
 mod parse;
 mod zone;
 
-use jiff::{SignedDuration, civil::DateTime, tz::TimeZone};
+use jiff::{civil::DateTime, tz::TimeZone};
 use ottla_core::base::calendar::{self, EPOCH};
 pub(crate) use ottla_data::date_pattern::MILLIS_PER_DAY;
 use ottla_data::date_pattern::{DAYS, MAX_PATTERN_BYTES, MONTHS, Token, tokens};
