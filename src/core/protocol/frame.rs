@@ -3,7 +3,7 @@
 //! [`Decoder`] does no I/O: its user reads into a buffer and asks what there is. The buffer grows
 //! with what arrives and never by the length that was announced.
 
-use bytes::{Buf, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// How long the length field is.
@@ -127,6 +127,7 @@ impl Decoder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::BufMut as _;
 
     #[tokio::test]
     async fn frames_come_out_as_they_went_in_however_they_arrive() {

@@ -283,7 +283,7 @@ pub(super) fn put_tagged_field(buffer: &mut impl BufMut, tag: u32, field: &[u8])
 fn put_compact_string(buffer: &mut BytesMut, text: Option<&Str>) {
     match text {
         Some(text) => put_compact_bytes(buffer, text.as_bytes()),
-        None => put_varint(buffer, 0),
+        None => varint::write(buffer, 0),
     }
 }
 

@@ -38,9 +38,9 @@ fn encode_value(entry: &Entry) -> Vec<u8> {
     value.put_i32(entry.timeout_ms);
     value.put_u8(entry.state as u8);
     // Compact lengths count from 1; 0 is null.
-    put_varint(
+    varint::write(
         &mut value,
-        if entry.state == State::Empty { 0 } else { entry.partitions.len() + 1 },
+        if entry.state == State::Empty { 0 } else { entry.partitions.len() + 1 } as u64,
     );
     for (topic, indexes) in &entry.partitions {
         varint::write(&mut value, topic.len() as u64 + 1);

@@ -15,7 +15,6 @@ use super::{
     binary::Mismatch,
     decode::{BadValue, decode},
     model::{Kind, Primitive, Type},
-    syntax::Node,
 };
 use crate::format::{
     PayloadError,
