@@ -416,7 +416,7 @@ async fn compact(
     loop {
         loop {
             let rate = config.current().log_cleaner_io_max_bytes_per_second;
-            let Some(wait) = throttle.lock().sleep_at(rate as u64, time::Instant::now()) else {
+            let Some(wait) = throttle.lock().sleep_at(rate as u64, Instant::now()) else {
                 break;
             };
             tokio::select! {

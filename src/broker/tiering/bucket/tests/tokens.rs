@@ -139,7 +139,7 @@ impl World {
                 })
                 .to_string(),
                 _ if header(request, "x-identity-header").is_some() => {
-                    json!({"access_token": name, "expires_on": at.unix_timestamp().to_string()}).to_string()
+                    json!({"access_token": name, "expires_on": at.as_second().to_string()}).to_string()
                 }
                 _ => json!({"access_token": name, "expires_in": seconds}).to_string(),
             };
