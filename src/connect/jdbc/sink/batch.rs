@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    dependencies::Order,
+    foreign_keys::dependencies::Order,
     options::Operation,
     row::{Row, Shape},
 };

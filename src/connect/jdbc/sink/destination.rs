@@ -4,7 +4,7 @@ use ottla_connect_api::{Result, SinkRecord};
 
 use super::{
     findings::Inspector,
-    integrity::Permission,
+    foreign_keys::integrity::Permission,
     options::Options,
     problems::Problems,
     progress::Progress,

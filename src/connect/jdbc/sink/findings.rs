@@ -7,7 +7,8 @@ use ottla_client::Partition;
 use ottla_connect_api::{Report, SinkRecord};
 
 use super::{
-    change, integrity,
+    change,
+    foreign_keys::integrity,
     options::{Operation, Options},
     problems::Found,
     row::Row,

@@ -3,24 +3,21 @@
 //! A record becomes a `change`, and then a `row` of its `table`, which `evolution` creates or extends.
 //! `widening` finds the columns that are too narrow, and `targets` the tables that were dropped.
 //! A `witness` row shows those that have lost their rows. `freeze` keeps a table readable while a type changes.
-//! A `batch` groups rows into `statement`s as far as the tables' `dependencies` allow. The `writer`
+//! A `batch` groups rows into `statement`s as far as the tables' dependencies allow. The `writer`
 //! runs them in one transaction with the `progress`, while the `task` holds `locks`. Its
-//! `findings` become counts and `problems`. `integrity` takes over if a foreign key is in the way.
+//! `findings` become counts and `problems`. `foreign_keys` handles rows that depend on each other.
 //! A `repair` replaces the rows of one `source` table, unless its copy has other `writers`. A topic whose
 //! table fails is `paused`. `mysql` has the catalog queries, statements and values that differ from PostgreSQL's.
 
 mod batch;
 mod change;
 mod counts;
-mod dependencies;
 mod destination;
 mod evolution;
 mod findings;
+mod foreign_keys;
 mod freeze;
-mod held;
-mod integrity;
 mod locks;
-mod moves;
 mod mysql;
 mod options;
 mod paused;

@@ -6,8 +6,7 @@ use ottla_connect_api::{Error, Lossy, Result, Value, headers::SEND_UNCHANGED};
 
 use super::{
     change::{Cell, Change},
-    dependencies::Order,
-    moves::Partner,
+    foreign_keys::{dependencies::Order, moves::Partner},
     mysql,
     options::{Operation, Options},
     table::{Column, Generation, Table},

@@ -56,7 +56,7 @@ impl Statement<'_> {
     }
 }
 
-/// Precedes the statements of a [move](super::moves::has_actions), which has a group of its own.
+/// Precedes the statements of a [move](super::foreign_keys::moves::has_actions), which has a group of its own.
 pub(super) fn find_referenced<'a>(group: &'a Group<'a>, dialect: Dialect) -> Statement<'a> {
     let row @ Row { table, shape, .. } = group.rows[0];
     let (sql, is_referenced) = (Sql { table, shape }, table.dependencies.referrers.join(" OR "));

@@ -8,7 +8,7 @@ use ottla_connect_database::postgres::{Client, classify, quote_identifier, quote
 use tokio_postgres::Statement;
 
 use super::{
-    dependencies::{self, Dependencies},
+    foreign_keys::dependencies::{self, Dependencies},
     locks, mysql,
     options::Options,
     widening::Kind,

@@ -13,7 +13,7 @@ use crate::{
     mysql::Session,
     session::{Fault, TextRow},
     sink::{
-        dependencies::Dependencies,
+        foreign_keys::dependencies::Dependencies,
         locks,
         table::{Column, Generation, MARK, Table, TableName},
         widening::Kind,

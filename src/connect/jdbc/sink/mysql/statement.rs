@@ -10,7 +10,7 @@ use crate::{
     session::{Cause, Fault},
     sink::{
         batch::Group,
-        dependencies::Order,
+        foreign_keys::dependencies::Order,
         options::Operation,
         row::Row,
         statement::{Count, Sql, Statement},

@@ -30,7 +30,8 @@ use self::{
 pub(super) use self::{stage::Stage, state::Route};
 use super::{
     destination::Destination,
-    integrity, locks,
+    foreign_keys::integrity,
+    locks,
     options::Options,
     problems::Found,
     progress::{self, Note, Progress},

@@ -10,7 +10,9 @@ use super::{Scratch, merge::Merge, reshape::Reshape, stage::Stage};
 use crate::{
     session::{Cause, Dialect, Fault, Session},
     sink::{
-        evolution, freeze, integrity,
+        evolution,
+        foreign_keys::integrity,
+        freeze,
         options::Options,
         problems::Found,
         table::{Catalog, Generation, Table, TableName},

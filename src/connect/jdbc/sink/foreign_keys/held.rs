@@ -9,15 +9,15 @@ use ottla_client::Partition;
 use ottla_connect_api::{Origin, SinkOffsets, SinkRecord};
 use tokio::time::Instant;
 
-use super::change;
+use crate::sink::change;
 
 /// How long a record waits for the next one of its partition.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest source transaction that is held. Each `put` writes it again.
-pub(super) const MAX_RECORDS: usize = 10_000;
+pub(in crate::sink) const MAX_RECORDS: usize = 10_000;
 
 #[derive(Default)]
-pub(super) struct Held {
+pub(in crate::sink) struct Held {
     records: Vec<SinkRecord>,
     /// The offset of each partition's last held record, and since when it waits.
     waits: BTreeMap<Partition, (i64, Instant)>,
@@ -26,7 +26,7 @@ pub(super) struct Held {
 impl Held {
     /// Returns the records to write, in which the events of a key change are adjacent, and the key
     /// changes that are incomplete.
-    pub(super) fn prepend(
+    pub(in crate::sink) fn prepend(
         &mut self,
         records: Vec<SinkRecord>,
     ) -> (Vec<SinkRecord>, Vec<SinkRecord>) {
@@ -55,23 +55,23 @@ impl Held {
         (ready, incomplete)
     }
 
-    pub(super) fn take(&mut self) -> Vec<SinkRecord> {
+    pub(in crate::sink) fn take(&mut self) -> Vec<SinkRecord> {
         std::mem::take(&mut self.records)
     }
 
     /// Whether a partition's last record may still wait for the next.
-    pub(super) fn may_wait(&self, last: &Origin) -> bool {
+    pub(in crate::sink) fn may_wait(&self, last: &Origin) -> bool {
         let wait = self.waits.get(&last.partition);
         wait.is_none_or(|(offset, since)| *offset != last.offset || since.elapsed() < TIMEOUT)
     }
 
     /// Whether an earlier `put` has received the record.
-    pub(super) fn was_held(&self, origin: &Origin) -> bool {
+    pub(in crate::sink) fn was_held(&self, origin: &Origin) -> bool {
         self.waits.get(&origin.partition).is_some_and(|(offset, _)| origin.offset <= *offset)
     }
 
     /// Replaces the held records.
-    pub(super) fn set(&mut self, records: Vec<SinkRecord>) {
+    pub(in crate::sink) fn set(&mut self, records: Vec<SinkRecord>) {
         let wait = |SinkRecord { origin, .. }: &SinkRecord| {
             let known = self.waits.get(&origin.partition).filter(|wait| wait.0 == origin.offset);
             (origin.partition.clone(), known.copied().unwrap_or((origin.offset, Instant::now())))
@@ -81,7 +81,7 @@ impl Held {
     }
 
     /// Lowers `consumed` to the first held record of each partition.
-    pub(super) fn durable(&self, mut consumed: SinkOffsets) -> SinkOffsets {
+    pub(in crate::sink) fn durable(&self, mut consumed: SinkOffsets) -> SinkOffsets {
         for SinkRecord { origin, .. } in &self.records {
             if let Some(offset) = consumed.get_mut(&origin.partition) {
                 *offset = origin.offset.min(*offset);
@@ -90,7 +90,7 @@ impl Held {
         consumed
     }
 
-    pub(super) fn close(&mut self, partitions: &[Partition]) {
+    pub(in crate::sink) fn close(&mut self, partitions: &[Partition]) {
         self.records.retain(|record| !partitions.contains(&record.origin.partition));
         self.waits.retain(|partition, _| !partitions.contains(partition));
     }

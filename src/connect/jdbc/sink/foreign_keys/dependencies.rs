@@ -6,7 +6,7 @@ use tokio_postgres::Row;
 
 /// Lists a kind, a name, columns and whether it is deferrable, for the table `$1` and the tables
 /// below it. Foreign keys are found through their triggers, which a session may have disabled.
-pub(super) const SQL: &str = "
+pub(in crate::sink) const SQL: &str = "
     WITH RECURSIVE below (oid) AS (
         SELECT to_regclass($1)::oid
         UNION SELECT unnest(ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = below.oid))
@@ -76,7 +76,7 @@ pub(super) const SQL: &str = "
 
 /// How the rows of a batch may be written without changing the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Order {
+pub(in crate::sink) enum Order {
     /// Rows with different keys are independent.
     Free,
     /// In order. Consecutive rows may share a statement, because the table only checks them.
@@ -97,39 +97,39 @@ struct Unique {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts from the catalog")]
-pub(super) struct Dependencies {
+pub(in crate::sink) struct Dependencies {
     /// A trigger, rule, view, policy or user's function can read or write any row.
-    pub(super) runs_code: bool,
+    pub(in crate::sink) runs_code: bool,
     /// The same without functions, which run whatever the session's replication role is.
-    pub(super) intercepts_writes: bool,
+    pub(in crate::sink) intercepts_writes: bool,
     /// Or a foreign table.
-    pub(super) is_view: bool,
-    pub(super) has_policies: bool,
-    pub(super) has_children: bool,
-    pub(super) has_deferrable: bool,
-    pub(super) is_partitioned: bool,
+    pub(in crate::sink) is_view: bool,
+    pub(in crate::sink) has_policies: bool,
+    pub(in crate::sink) has_children: bool,
+    pub(in crate::sink) has_deferrable: bool,
+    pub(in crate::sink) is_partitioned: bool,
     /// Also set for a table that has partitions.
-    pub(super) is_partition: bool,
+    pub(in crate::sink) is_partition: bool,
     /// The ID of the top table of its partition tree.
-    pub(super) root: Option<i64>,
+    pub(in crate::sink) root: Option<i64>,
     /// Before PostgreSQL 15, an update that moves a row to another partition causes its `ON DELETE`
     /// actions.
-    pub(super) moves_by_delete: bool,
+    pub(in crate::sink) moves_by_delete: bool,
     /// For each `ON DELETE` action, the SQL condition that it reaches a row from the row `t`. It is
     /// `true` if the user cannot see all rows of the other table.
-    pub(super) referrers: Vec<String>,
+    pub(in crate::sink) referrers: Vec<String>,
     /// The IDs of the tables that those actions reach. Only on PostgreSQL.
-    pub(super) referring_tables: Vec<i64>,
+    pub(in crate::sink) referring_tables: Vec<i64>,
     /// The foreign keys with an `ON DELETE` action, from or to this table.
-    pub(super) actions: Vec<String>,
-    pub(super) has_rules: bool,
-    pub(super) is_referenced: bool,
+    pub(in crate::sink) actions: Vec<String>,
+    pub(in crate::sink) has_rules: bool,
+    pub(in crate::sink) is_referenced: bool,
     /// Not if the session has disabled its triggers.
-    pub(super) has_foreign_key: bool,
-    pub(super) has_delete_action: bool,
-    pub(super) is_deleted_by_cascade: bool,
+    pub(in crate::sink) has_foreign_key: bool,
+    pub(in crate::sink) has_delete_action: bool,
+    pub(in crate::sink) is_deleted_by_cascade: bool,
     /// In the order of its index. Empty if there is none, or if it is inexact.
-    pub(super) primary_key: Vec<String>,
+    pub(in crate::sink) primary_key: Vec<String>,
     /// The columns whose update changes other rows.
     propagated: Vec<String>,
     uniques: Vec<Unique>,
@@ -137,7 +137,7 @@ pub(super) struct Dependencies {
 
 impl Dependencies {
     /// Reads the result of [`SQL`].
-    pub(super) fn new(rows: &[Row]) -> Result<Self, tokio_postgres::Error> {
+    pub(in crate::sink) fn new(rows: &[Row]) -> Result<Self, tokio_postgres::Error> {
         let mut found = Self::default();
         for row in rows {
             let (kind, name): (&str, String) = (row.try_get(0)?, row.try_get(1)?);
@@ -189,13 +189,13 @@ impl Dependencies {
     }
 
     /// Adds an index of MySQL.
-    pub(super) fn add_unique(&mut self, columns: Vec<String>, is_inexact: bool) {
+    pub(in crate::sink) fn add_unique(&mut self, columns: Vec<String>, is_inexact: bool) {
         self.uniques.push(Unique { columns, is_deferrable: false, is_inexact });
     }
 
     /// Adds a foreign key of MySQL with its `ON DELETE` and `ON UPDATE` rules. `referenced` has the
     /// columns of this table that it refers to, and the condition for [`Self::referrers`].
-    pub(super) fn add_foreign_key(
+    pub(in crate::sink) fn add_foreign_key(
         &mut self,
         name: &str,
         rules: [&String; 2],
@@ -215,27 +215,27 @@ impl Dependencies {
     }
 
     /// Whether inserting a second row with the same `key` violates an index.
-    pub(super) fn has_unique_within(&self, key: &[&str]) -> bool {
+    pub(in crate::sink) fn has_unique_within(&self, key: &[&str]) -> bool {
         self.uniques.iter().any(|unique| unique.columns.iter().all(|it| key.contains(&it.as_str())))
     }
 
     /// Whether an index has exactly the columns of `key`.
-    pub(super) fn has_unique_on(&self, key: &[&str]) -> bool {
+    pub(in crate::sink) fn has_unique_on(&self, key: &[&str]) -> bool {
         self.uniques.iter().any(|unique| unique.is_on(key))
     }
 
     /// The columns of all unique indexes.
-    pub(super) fn unique_columns(&self) -> BTreeSet<&str> {
+    pub(in crate::sink) fn unique_columns(&self) -> BTreeSet<&str> {
         self.uniques.iter().flat_map(|unique| &unique.columns).map(String::as_str).collect()
     }
 
     /// Whether only rows with the same `key` can violate an index.
-    pub(super) fn conflicts_only_on(&self, key: &[&str]) -> bool {
+    pub(in crate::sink) fn conflicts_only_on(&self, key: &[&str]) -> bool {
         self.uniques.iter().all(|unique| unique.is_plain() && unique.includes(key))
     }
 
     /// The order for rows that the columns `key` identify.
-    pub(super) fn order(&self, key: &[&str], is_delete: bool) -> Order {
+    pub(in crate::sink) fn order(&self, key: &[&str], is_delete: bool) -> Order {
         let is_propagated = |column: &String| !key.contains(&column.as_str());
         let has_action = match is_delete {
             true => self.has_delete_action,
@@ -251,18 +251,18 @@ impl Dependencies {
     }
 
     /// Whether PostgreSQL rejects `ON CONFLICT` for this key.
-    pub(super) fn rejects_on_conflict(&self, key: &[&str]) -> bool {
+    pub(in crate::sink) fn rejects_on_conflict(&self, key: &[&str]) -> bool {
         self.has_rules || self.uniques.iter().any(|one| !one.is_plain() && one.is_on(key))
     }
 
     /// Whether a disabled foreign key refers to the table. It still prevents a `TRUNCATE`.
-    pub(super) const fn is_referenced_without_checks(&self) -> bool {
+    pub(in crate::sink) const fn is_referenced_without_checks(&self) -> bool {
         self.is_referenced && !self.has_foreign_key
     }
 
     /// Whether a cascade can delete a row and pass on to the rows that refer to it. A later record
     /// of that row restores only the row itself.
-    pub(super) const fn passes_cascades_on(&self) -> bool {
+    pub(in crate::sink) const fn passes_cascades_on(&self) -> bool {
         self.is_deleted_by_cascade && self.has_delete_action
     }
 }

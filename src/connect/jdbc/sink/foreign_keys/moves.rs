@@ -7,14 +7,14 @@
 
 use ottla_connect_api::{SinkRecord, headers};
 
-use super::{change, options::Operation, row::Row, source::Source, table::Table};
+use crate::sink::{change, options::Operation, row::Row, source::Source, table::Table};
 
 /// How many records after a delete may be its insert.
 const MAX_DISTANCE: usize = 1000;
 
 /// The insert that completes a delete's move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Partner {
+pub(in crate::sink) enum Partner {
     None,
     /// It may still arrive.
     Undecided,
@@ -23,7 +23,7 @@ pub(super) enum Partner {
 }
 
 /// Sets the partner of each delete. `table_of` describes a record's table, if that is known yet.
-pub(super) fn pair<'a>(
+pub(in crate::sink) fn pair<'a>(
     rows: &mut [Row],
     records: &[SinkRecord],
     table_of: impl Fn(&SinkRecord) -> Option<&'a Table>,
@@ -90,7 +90,7 @@ fn is_action(parent: &Table, child: &Table, op: &str) -> bool {
 
 /// Whether writing `row` causes the `ON DELETE` actions of a row that the source may only have moved.
 /// The other half of a key change may be missing, or a bad record.
-pub(super) fn has_actions(row: &Row, records: &[SinkRecord]) -> bool {
+pub(in crate::sink) fn has_actions(row: &Row, records: &[SinkRecord]) -> bool {
     let found = &row.table.dependencies;
     found.has_delete_action
         && match row.shape.operation {
@@ -103,13 +103,13 @@ pub(super) fn has_actions(row: &Row, records: &[SinkRecord]) -> bool {
 }
 
 /// Whether the row has the delete event of a key change, or its tombstone.
-pub(super) fn is_key_change(row: &Row, records: &[SinkRecord]) -> bool {
+pub(in crate::sink) fn is_key_change(row: &Row, records: &[SinkRecord]) -> bool {
     change::delete_event(records, row.first_record)
         .is_some_and(|delete| change::starts_key_change(&records[delete].record))
 }
 
 /// The position closest to the middle of `rows` that separates no delete from its partner.
-pub(super) fn split(rows: &[Row]) -> Option<usize> {
+pub(in crate::sink) fn split(rows: &[Row]) -> Option<usize> {
     let mut last_partner = None;
     let is_between_moves = |at: &usize| {
         if let Partner::At(partner) = rows[at - 1].partner {

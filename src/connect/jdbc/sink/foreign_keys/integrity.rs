@@ -13,14 +13,17 @@ use ottla_connect_api::{Error, Report, Result, SinkRecord};
 use ottla_connect_database::postgres::{Client, classify};
 use tokio_postgres::types::Type;
 
-use super::{
-    change, moves,
-    options::Options,
-    problems::Found,
-    row::Row,
-    table::{Catalog, Generation, Table},
+use super::moves;
+use crate::{
+    session::{Dialect, Fault, Session},
+    sink::{
+        change,
+        options::Options,
+        problems::Found,
+        row::Row,
+        table::{Catalog, Generation, Table},
+    },
 };
-use crate::session::{Dialect, Fault, Session};
 
 const PROBLEM_PREFIX: &str = "unchecked ";
 
@@ -74,22 +77,22 @@ const CHECKS: &str = "
     WHERE EXISTS (SELECT FROM pg_trigger WHERE tgrelid = id AND tgenabled = 'R')
        OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class = id AND ev_enabled = 'R')";
 
-pub(super) const fn suspend(dialect: Dialect) -> &'static str {
+pub(in crate::sink) const fn suspend(dialect: Dialect) -> &'static str {
     dialect.choose("SET LOCAL session_replication_role = replica", "SET foreign_key_checks = 0")
 }
 
 /// After a failed statement, the session has resumed the checks already.
-pub(super) const fn resume(dialect: Dialect) -> &'static str {
+pub(in crate::sink) const fn resume(dialect: Dialect) -> &'static str {
     dialect.choose("SET LOCAL session_replication_role TO DEFAULT", "SET foreign_key_checks = 1")
 }
 
 /// Whether the user may suspend foreign keys. It is tried when that is first needed.
 #[derive(Default)]
-pub(super) struct Permission(Option<bool>);
+pub(in crate::sink) struct Permission(Option<bool>);
 
 impl Permission {
     /// Runs outside a transaction.
-    pub(super) async fn is_granted(&mut self, client: &Session) -> Result<bool> {
+    pub(in crate::sink) async fn is_granted(&mut self, client: &Session) -> Result<bool> {
         if let Session::MySql(session) = client {
             return Ok(session.checks_foreign_keys);
         }
@@ -102,7 +105,7 @@ impl Permission {
 }
 
 /// Adds to the error of a move what the records show, and how to let the sink apply it.
-pub(super) fn suggest_for_move(
+pub(in crate::sink) fn suggest_for_move(
     error: &Error,
     row: &Row,
     records: &[SinkRecord],
@@ -130,7 +133,7 @@ pub(super) fn suggest_for_move(
 }
 
 /// The step that turns off the destination's foreign keys for the sink.
-pub(super) fn how_to_disable(options: &Options) -> String {
+pub(in crate::sink) fn how_to_disable(options: &Options) -> String {
     match options.dialect() {
         Dialect::Postgres => {
             format!("run: ALTER ROLE {} SET session_replication_role = replica", options.role())
@@ -140,12 +143,12 @@ pub(super) fn how_to_disable(options: &Options) -> String {
 }
 
 /// Whether a snapshot may still deliver the rows that these refer to.
-pub(super) fn awaits_snapshot(rows: &[Row], records: &[SinkRecord]) -> bool {
+pub(in crate::sink) fn awaits_snapshot(rows: &[Row], records: &[SinkRecord]) -> bool {
     rows.iter().any(|row| change::awaits_snapshot(&records[row.record].record))
 }
 
 /// Returns whether rows that were written with suspended constraints may be committed.
-pub(super) async fn verify(
+pub(in crate::sink) async fn verify(
     client: &Session,
     catalog: &Catalog,
     rows: &[Row],
@@ -162,7 +165,7 @@ pub(super) async fn verify(
 
 /// Verifies a table whose rows a repair has replaced with suspended constraints. A violated foreign
 /// key is only a problem, because the repair of its other table may follow.
-pub(super) async fn verify_repair(
+pub(in crate::sink) async fn verify_repair(
     client: &Session,
     catalog: &Catalog,
     table: &Table,
@@ -188,7 +191,7 @@ fn unchecked(table: &str) -> (String, String) {
 }
 
 /// Adds to a violation of a foreign key how to let the sink suspend it in PostgreSQL.
-pub(super) fn suggest_grant(error: &Error, options: &Options) -> Error {
+pub(in crate::sink) fn suggest_grant(error: &Error, options: &Options) -> Error {
     Error::data(format!(
         "{error}; if the source's rows are valid, run: GRANT SET ON PARAMETER \
          session_replication_role TO {}",
@@ -197,7 +200,7 @@ pub(super) fn suggest_grant(error: &Error, options: &Options) -> Error {
 }
 
 /// After a snapshot, returns the problems of the `tables` whose foreign keys hold again.
-pub(super) async fn review(
+pub(in crate::sink) async fn review(
     client: &Session,
     catalog: &Catalog,
     tables: &BTreeSet<String>,
