@@ -20,7 +20,7 @@ pub(super) struct Group<'a> {
 }
 
 /// Returns the groups in the order to write them.
-pub(super) fn group(rows: &[Row]) -> Vec<Group<'_>> {
+pub(super) fn group<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Vec<Group<'a>> {
     let mut groups: Vec<Group<'_>> = Vec::new();
     let mut latest_of_shape = BTreeMap::new();
     // The group and the position of each key's latest row. A partition and its parent have the

@@ -35,6 +35,8 @@ pub(super) enum Count {
     Collated,
     /// The rows that are about to move, and that others refer to with an `ON DELETE` action.
     Referenced,
+    /// The same for a delete that causes those actions, although its source transaction may continue.
+    Cascaded,
 }
 
 pub(super) struct Statement<'a> {
@@ -56,8 +58,13 @@ impl Statement<'_> {
     }
 }
 
-/// Precedes the statements of a [move](super::foreign_keys::moves::has_actions), which has a group of its own.
-pub(super) fn find_referenced<'a>(group: &'a Group<'a>, dialect: Dialect) -> Statement<'a> {
+/// Finds the row of a possible [move](super::foreign_keys::moves) if its `ON DELETE` actions would reach
+/// other rows. Such a row has a group of its own.
+pub(super) fn find_referenced<'a>(
+    group: &'a Group<'a>,
+    count: Count,
+    dialect: Dialect,
+) -> Statement<'a> {
     let row @ Row { table, shape, .. } = group.rows[0];
     let (sql, is_referenced) = (Sql { table, shape }, table.dependencies.referrers.join(" OR "));
     let key = match shape.operation {
@@ -74,7 +81,7 @@ pub(super) fn find_referenced<'a>(group: &'a Group<'a>, dialect: Dialect) -> Sta
             )
         }
     };
-    Statement { sql, rows: &group.rows, count: Count::Referenced }
+    Statement { sql, rows: &group.rows, count }
 }
 
 /// The statements of a group, in order.

@@ -17,6 +17,7 @@ use super::{
         dependencies::Order,
         held,
         integrity::{self, Permission},
+        late_inserts,
         moves::{self, Partner},
     },
     options::{Operation, Options},
@@ -125,6 +126,8 @@ struct Touched<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Checks {
     Database,
+    /// The same, with the deletes of moves [postponed](moves::postpone).
+    Reordered,
     /// See [`integrity`].
     Sink,
 }
@@ -371,7 +374,7 @@ impl Writer<'_> {
             let is_end = is_last && pending.is_empty();
             if pending.is_empty()
                 && self.may_wait
-                && let Some(delete) = rows.iter().position(|row| row.partner == Partner::Undecided)
+                && let Some(delete) = moves::first_waiting(rows)
             {
                 // The rows before the delete do not wait if its transaction cannot.
                 let is_whole = !self.tolerates_errors && self.can_hold(rows);
@@ -391,6 +394,11 @@ impl Writer<'_> {
                         (error, may_be_incomplete, cause)
                     }
                 };
+            if cause == Cause::DeleteAction
+                && within(TIMEOUT, self.transact(rows, Checks::Reordered)).await?.is_none()
+            {
+                continue;
+            }
             if boundary.is_none() {
                 let can_wait = may_be_incomplete && is_end && self.can_hold(rows);
                 // A held record cannot go to the dead-letter topic.
@@ -425,11 +433,7 @@ impl Writer<'_> {
             let is_about_table = !matches!(error, Error::Data(_))
                 && boundary.is_none()
                 && rows.iter().all(|row| self.topic(row) == self.topic(first));
-            // Skipping only one half of a move would lose or duplicate its row.
-            let middle = match self.tolerates_errors {
-                true => moves::split(rows),
-                false => (rows.len() > 1).then_some(rows.len() / 2),
-            };
+            let middle = moves::split(rows, self.tolerates_errors);
             if let Some(at) = boundary.or(middle).filter(|_| !is_about_table) {
                 let (first, second) = rows.split_at(at);
                 pending.extend([second, first]);
@@ -474,7 +478,10 @@ impl Writer<'_> {
         if !offsets.is_empty() {
             self.progress.prepare(client, options, &self.problems.report).await?;
         }
-        let groups = batch::group(rows);
+        let groups = match checks {
+            Checks::Reordered => batch::group(moves::postpone(rows, records)),
+            Checks::Database | Checks::Sink => batch::group(rows),
+        };
         let statements = plan(&groups, client, records, checks);
         let run = async |sql| client.execute(sql).await.map_err(Error::from);
         let tables = touched(rows);
@@ -514,6 +521,8 @@ impl Writer<'_> {
             Ok(counts) => counts,
             Err(abort) => return run("ROLLBACK").await.map(|()| Some(abort)),
         };
+        late_inserts::check(client, self.progress, rows, records, &mut findings.problems).await?;
+        late_inserts::note(client, self.progress, &statements, &counts, records).await?;
         self.inspector.note_rows(rows, records, options, &mut findings);
         for (statement, count) in statements.iter().zip(counts) {
             self.inspector.note_count(statement, count, records, &mut findings);
@@ -616,7 +625,7 @@ fn plan<'a>(
 ) -> Vec<Statement<'a>> {
     let (mut statements, mut is_deferred, mut may_have_events) = (Vec::new(), false, false);
     for group in groups {
-        let Row { table, shape, .. } = group.rows[0];
+        let row @ Row { table, shape, .. } = group.rows[0];
         let mut set_constraints = |mode| {
             let sql = format!("SET CONSTRAINTS ALL {mode}");
             statements.push(Statement { sql, rows: &group.rows[..1], count: Count::Unused });
@@ -633,9 +642,14 @@ fn plan<'a>(
             is_deferred = true;
         }
         may_have_events |= shape.order != Order::Free;
-        if checks == Checks::Database && moves::has_actions(group.rows[0], records) {
-            statements.push(statement::find_referenced(group, session.dialect()));
-        }
+        let referenced = match row.partner {
+            _ if checks == Checks::Sink => None,
+            _ if moves::has_actions(row, records) => Some(Count::Referenced),
+            Partner::Undecided | Partner::Overdue => Some(Count::Cascaded),
+            Partner::None | Partner::At(_) => None,
+        };
+        let find = |count| statement::find_referenced(group, count, session.dialect());
+        statements.extend(referenced.map(find));
         statements.extend(statement::plan(group, session));
     }
     statements

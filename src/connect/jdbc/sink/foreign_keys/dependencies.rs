@@ -118,7 +118,7 @@ pub(in crate::sink) struct Dependencies {
     /// For each `ON DELETE` action, the SQL condition that it reaches a row from the row `t`. It is
     /// `true` if the user cannot see all rows of the other table.
     pub(in crate::sink) referrers: Vec<String>,
-    /// The IDs of the tables that those actions reach. Only on PostgreSQL.
+    /// The IDs of the tables that those actions reach.
     pub(in crate::sink) referring_tables: Vec<i64>,
     /// The foreign keys with an `ON DELETE` action, from or to this table.
     pub(in crate::sink) actions: Vec<String>,
@@ -194,22 +194,23 @@ impl Dependencies {
     }
 
     /// Adds a foreign key of MySQL with its `ON DELETE` and `ON UPDATE` rules. `referenced` has the
-    /// columns of this table that it refers to, and the condition for [`Self::referrers`].
+    /// columns of this table that it refers to, the condition for [`Self::referrers`], and the child's ID.
     pub(in crate::sink) fn add_foreign_key(
         &mut self,
         name: &str,
         rules: [&String; 2],
         is_child: bool,
-        referenced: Option<(Vec<String>, String)>,
+        referenced: Option<(Vec<String>, String, i64)>,
     ) {
         let [on_delete, on_update] = rules.map(|it| it == "CASCADE" || it.starts_with("SET"));
         let cascades = rules[0] == "CASCADE";
         self.has_foreign_key = true;
         self.is_deleted_by_cascade |= is_child && cascades;
         self.actions.extend(on_delete.then(|| name.to_owned()));
-        if let Some((columns, referrer)) = referenced {
+        if let Some((columns, referrer, child)) = referenced {
             self.has_delete_action |= on_delete;
             self.referrers.extend(on_delete.then_some(referrer));
+            self.referring_tables.extend(on_delete.then_some(child));
             self.propagated.extend(columns.into_iter().filter(|_| on_update));
         }
     }

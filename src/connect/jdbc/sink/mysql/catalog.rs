@@ -107,8 +107,9 @@ impl Catalog {
         for key in &*self.foreign_keys(session).await? {
             let (is_child, is_parent) = (key.child == own, key.parent == own);
             if is_child || is_parent {
-                let referenced = key.columns.iter().map(|(_, column)| column.clone());
-                let referenced = is_parent.then_some((referenced.collect(), key.referrer()?));
+                let parent_columns = key.columns.iter().map(|(_, column)| column.clone()).collect();
+                let child_id = locks::key(&[&key.child]);
+                let referenced = is_parent.then_some((parent_columns, key.referrer()?, child_id));
                 dependencies.add_foreign_key(
                     &key.name,
                     [&key.on_delete, &key.on_update],

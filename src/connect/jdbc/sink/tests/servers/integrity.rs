@@ -15,8 +15,12 @@ const TRIGGER: &str = "
     CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
     CREATE TRIGGER pass BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION pass()";
 
-fn partitioned_delete() -> Record {
-    Record { headers: vec![headers::partitioned()], ..change(1, "t", "d", 1, &[]) }
+fn partitioned_delete(id: i32) -> Record {
+    Record { headers: vec![headers::partitioned()], ..change(1, "t", "d", id, &[]) }
+}
+
+fn next_transaction() -> Record {
+    change(2, "t", "c", 9, &[])
 }
 
 fn child(transaction: i32, id: i32, parent: i32) -> Record {
@@ -89,7 +93,7 @@ async fn a_key_change_that_would_delete_or_change_other_rows_is_a_bad_record() {
             let family = FAMILY.replacen("DELETE CASCADE", &format!("DELETE {action}"), 1);
             let db = Fixture::new(&format!("{table} {family}; {TRIGGER}")).await;
             let mut task = start(&db, &DEBEZIUM, keys).await;
-            let records = || records.iter().cloned().chain([change(2, "t", "c", 9, &[])]);
+            let records = || records.iter().cloned().chain([next_transaction()]);
             let rejected = try_put(&mut task, records(), tolerates_errors).await.unwrap();
             assert_eq!(rejected.first().map(|(offset, _)| *offset), Some(0), "{table}");
             assert_contains(&rejected[0].1, remedy);
@@ -109,7 +113,7 @@ async fn a_user_who_can_neither_suspend_nor_read_the_rows_below_keeps_them() {
     let [(table, records, remedy), ..] = moves();
     let db = Fixture::new(&format!("{table} {FAMILY}")).await;
     let keys = format!("{REPLICA} | ottla.progress.table=none | {}", db.new_user().await);
-    let records = || records.iter().cloned().chain([change(2, "t", "c", 9, &[])]);
+    let records = || records.iter().cloned().chain([next_transaction()]);
     let revoke =
         format!("ALTER TABLE c DISABLE ROW LEVEL SECURITY; REVOKE ALL ON c FROM {}", db.schema);
     for sql in ["", "ALTER TABLE c ENABLE ROW LEVEL SECURITY", &revoke] {
@@ -221,7 +225,7 @@ async fn a_trigger_of_the_source_may_write_between_the_halves_of_a_move() {
         let mut task = start(&db, &DEBEZIUM, &format!("{REPLICA} | batch.size=1")).await;
         let (count, insert) = (change(1, "log", op, 1, &[]), change(1, "t", "c", 5, &[]));
         let records =
-            numbered(0, [partitioned_delete(), tombstone(1), count, insert, child(1, 2, 5)]);
+            numbered(0, [partitioned_delete(1), tombstone(1), count, insert, child(1, 2, 5)]);
         db.sql("CREATE TABLE log (id int PRIMARY KEY)").await;
         for part in records.chunks(size) {
             assert_eq!(task.put(part.to_vec(), false).await, Ok(Vec::new()));
@@ -238,23 +242,180 @@ async fn a_trigger_of_the_source_may_write_between_the_halves_of_a_move() {
 #[ignore = "needs PostgreSQL"]
 async fn a_delete_is_no_move_if_it_has_cascaded_or_another_table_gets_the_insert() {
     let (insert, cascade) = (|table| change(1, table, "c", 5, &[]), change(1, "c", "d", 2, &[]));
-    let orphaned = change(1, "c", "u", 3, &[("parent", number(None))]);
-    for (rest, is_move) in [
-        (vec![insert("log"), cascade.clone()], false),
-        (vec![insert("log")], false),
-        (vec![cascade.clone(), insert("t")], false),
-        (vec![orphaned, insert("t")], false),
-        (vec![insert("t"), cascade], true),
+    let orphaned = change(1, "c", "u", 2, &[("parent", number(None))]);
+    for (rest, grandchildren) in [
+        (vec![insert("log"), cascade.clone()], 0),
+        (vec![insert("log")], 0),
+        (vec![cascade.clone(), insert("t")], 0),
+        (vec![orphaned, insert("t")], 1),
+        // A move causes the source's `ON DELETE` actions before PostgreSQL 15.
+        (vec![insert("t"), cascade], 0),
     ] {
         let log = "CREATE TABLE log (id int PRIMARY KEY) PARTITION BY RANGE (id);
             CREATE TABLE logs PARTITION OF log DEFAULT";
         let db = Fixture::new(&format!("{PLAIN} {FAMILY}; {TRIGGER}; {log}")).await;
         let mut task = start(&db, &DEBEZIUM, REPLICA).await;
-        let records =
-            [vec![partitioned_delete()], rest, vec![change(2, "t", "c", 9, &[])]].concat();
-        let rejected = try_put(&mut task, records, false).await.unwrap();
-        assert_eq!(rejected.len(), usize::from(is_move), "{rejected:?}");
-        assert!(rejected.iter().all(|(_, error)| error.contains("may only have moved the row")));
-        assert_eq!(db.sql("TABLE g").await.len(), usize::from(is_move));
+        put(&mut task, [vec![partitioned_delete(1)], rest, vec![next_transaction()]].concat())
+            .await;
+        assert!(db.sql("SELECT id FROM t WHERE id = 1").await.is_empty());
+        assert_eq!(db.sql("TABLE g").await.len(), grandchildren);
+        assert_eq!(problems(&task), "");
     }
+}
+
+/// The row 1 has the child 2 and its grandchild, and the row 3 has the child 4.
+const TWO_FAMILIES: &str = "CREATE TABLE t (id int PRIMARY KEY); \
+    CREATE TABLE c (id int PRIMARY KEY, parent int, \
+        FOREIGN KEY (parent) REFERENCES t (id) ON UPDATE CASCADE ON DELETE CASCADE); \
+    CREATE TABLE g (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES c (id) ON DELETE CASCADE); \
+    INSERT INTO t VALUES (1), (3); INSERT INTO c VALUES (2, 1), (4, 3); INSERT INTO g VALUES (2)";
+const ALL_ROWS: &str =
+    "SELECT * FROM t ORDER BY id; SELECT * FROM c ORDER BY id; SELECT * FROM g ORDER BY id";
+
+fn reparented(id: i32, parent: i32) -> Record {
+    change(1, "c", "u", id, &[("parent", number(Some(parent)))])
+}
+
+/// What a `BEFORE INSERT` trigger of the source may write in the middle of a move of the row 1.
+fn trigger_writes() -> [Vec<Record>; 3] {
+    let delete_child = change(1, "c", "d", 4, &[]);
+    [
+        vec![partitioned_delete(3), tombstone(3), delete_child.clone()],
+        vec![delete_child],
+        vec![reparented(4, 3)],
+    ]
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_move_keeps_its_children_whatever_a_trigger_writes_between_its_halves() {
+    let expected: [&[&str]; 3] = [
+        &["5", "9", "2|5", "2"],
+        &["3", "5", "9", "2|5", "2"],
+        &["3", "5", "9", "2|5", "4|3", "2"],
+    ];
+    for (writes, expected) in trigger_writes().into_iter().zip(expected) {
+        let rest = vec![change(1, "t", "c", 5, &[]), reparented(2, 5), next_transaction()];
+        let records = numbered(0, [vec![partitioned_delete(1)], writes, rest].concat());
+        for size in [1, records.len()] {
+            for db in databases(TWO_FAMILIES).await {
+                let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+                for part in records.chunks(size) {
+                    assert_eq!(task.put(part.to_vec(), false).await, Ok(Vec::new()));
+                }
+                assert_eq!(db.sql(ALL_ROWS).await, expected);
+                assert_eq!(problems(&task), "");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_move_whose_children_have_no_events_is_a_bad_record() {
+    let many_writes = vec![change(1, "log", "u", 1, &[]); 1100];
+    for writes in trigger_writes().into_iter().chain([many_writes]) {
+        let db = Fixture::new(TWO_FAMILIES).await;
+        let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+        let rest = vec![change(1, "t", "c", 5, &[]), next_transaction()];
+        let records = [vec![partitioned_delete(1)], writes, rest].concat();
+        let rejected = try_put(&mut task, records, false).await.unwrap();
+        assert!(matches!(rejected[..], [(0, _)]), "{rejected:?}");
+        assert_contains(&rejected[0].1, "may only have moved the row");
+        assert_eq!(db.sql(ALL_ROWS).await, ["1", "3", "2|1", "4|3", "2"]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn moves_and_cascades_before_an_insert_need_no_privilege() {
+    let insert = |id| change(1, "t", "c", id, &[]);
+    let delete = |table, id| change(1, table, "d", id, &[]);
+    let deletes = vec![partitioned_delete(1), tombstone(1), partitioned_delete(3), tombstone(3)];
+    let cascades = vec![delete("c", 2), delete("c", 4), delete("g", 2)];
+    let cases: [(_, &[&str]); 2] = [
+        // The insert has the key of a deleted row, so it must not overtake that delete.
+        ([deletes, cascades, vec![insert(1)]].concat(), &["1"]),
+        (vec![partitioned_delete(1), insert(5), reparented(2, 5)], &["3", "5", "2|5", "4|3", "2"]),
+    ];
+    for (records, expected) in cases {
+        for tolerates_errors in [false, true] {
+            let db = Fixture::new(TWO_FAMILIES).await;
+            let keys = format!("{REPLICA} | ottla.progress.table=none | {}", db.new_user().await);
+            let mut task = start(&db, &DEBEZIUM, &keys).await;
+            assert_eq!(try_put(&mut task, records.clone(), tolerates_errors).await, Ok(Vec::new()));
+            assert_eq!(db.sql(ALL_ROWS).await, expected);
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_cascade_within_a_partitioned_table_may_precede_an_insert() {
+    for ids in [[1, 2, 3], [3, 2, 1]] {
+        let db = Fixture::new(&format!("{}; {TRIGGER}", order::TREE)).await;
+        let records = ids.map(partitioned_delete).into_iter().chain([change(1, "t", "c", 1, &[])]);
+        put(&mut start(&db, &DEBEZIUM, REPLICA).await, records).await;
+        assert_eq!(db.sql("SELECT id FROM t ORDER BY id").await, ["1", "9"]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_delete_waits_with_the_delete_of_its_partitioned_child() {
+    let db = Fixture::new(TWO_FAMILIES).await;
+    let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+    let child = Record { headers: vec![headers::partitioned()], ..change(1, "c", "d", 2, &[]) };
+    let records = [partitioned_delete(1), child, change(1, "t", "c", 5, &[])];
+    assert_eq!(try_put(&mut task, records, true).await, Ok(Vec::new()));
+    assert_eq!(task.put(numbered(3, [next_transaction()]), true).await, Ok(Vec::new()));
+    assert_eq!(db.sql(ALL_ROWS).await, ["3", "5", "9", "4|3"]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_bad_insert_after_a_cascade_is_not_blamed_on_the_delete() {
+    let db = Fixture::new(&format!("{TWO_FAMILIES}; ALTER TABLE t ADD CHECK (id <> 5)")).await;
+    let (cascade, insert) = (change(1, "c", "d", 2, &[]), change(1, "t", "c", 5, &[]));
+    let records = [partitioned_delete(1), cascade, insert, next_transaction()];
+    let rejected =
+        try_put(&mut start(&db, &DEBEZIUM, REPLICA).await, records, false).await.unwrap();
+    assert!(matches!(rejected[..], [(2, _)]), "{rejected:?}");
+    assert_eq!(db.sql(ALL_ROWS).await, ["3", "4|3"]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn an_insert_after_the_wait_for_it_is_a_problem_also_after_a_restart() {
+    // The row 7 has no children, and the transaction 2 is not that of the delete.
+    for (deleted, transaction, is_reported) in [(1, 1, true), (1, 2, false), (7, 1, false)] {
+        for db in databases(&format!("{TWO_FAMILIES}; INSERT INTO t VALUES (7)")).await {
+            let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+            put(&mut task, [change(1, "t", "c", 8, &[]), partitioned_delete(deleted)]).await;
+            tokio::time::pause();
+            tokio::time::advance(std::time::Duration::from_secs(6)).await;
+            tokio::time::resume();
+            put(&mut task, []).await;
+            assert_eq!(db.sql("SELECT id FROM g").await.is_empty(), deleted == 1);
+            assert_eq!(problems(&task), "");
+
+            let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+            let insert = numbered(2, [change(transaction, "t", "c", 5, &[])]);
+            assert_eq!(task.put(insert, false).await, Ok(Vec::new()));
+            assert_eq!(problems(&task).contains("only moved the row"), is_reported);
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_bulk_delete_cascades_before_its_transaction_ends() {
+    let db = Fixture::new(TWO_FAMILIES).await;
+    let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+    // With tolerated errors, the sink holds 1,000 records instead of the transaction's 10,000.
+    assert_eq!(try_put(&mut task, (1..=1100).map(partitioned_delete), true).await, Ok(Vec::new()));
+    assert_eq!((db.sql(ALL_ROWS).await, problems(&task)), (Vec::new(), String::new()));
+    let insert = numbered(1100, [change(1, "t", "c", 5, &[])]);
+    assert_eq!(task.put(insert, false).await, Ok(Vec::new()));
+    assert_contains(problems(&task), "only moved the row");
 }
