@@ -388,8 +388,8 @@ fn check_topic(
     Ok(())
 }
 
-const MIN_LAG: &str = "min.compaction.lag.ms";
-const MAX_LAG: &str = "max.compaction.lag.ms";
+const MIN_LAG: &str = TopicConfig::NAMES.min_compaction_lag_ms;
+const MAX_LAG: &str = TopicConfig::NAMES.max_compaction_lag_ms;
 
 pub(super) fn check_topic_lags(config: &TopicConfig) -> Result<(), AlterError> {
     check_lags((MIN_LAG, config.min_compaction_lag_ms), (MAX_LAG, config.max_compaction_lag_ms))

@@ -2,7 +2,10 @@
 
 use std::net::IpAddr;
 
-use super::{BrokerLayers, HttpListener, Layer, ListenerSet, listener::split_address};
+use super::{
+    BrokerConfig, BrokerLayers, HttpListener, Layer, ListenerSet,
+    listener::{ADVERTISED, LISTENERS, split_address},
+};
 use crate::base::host_port;
 
 /// The replication factor of a topic that states none, once the cluster has that many brokers.
@@ -30,7 +33,8 @@ pub(super) fn fitted(file: &dyn Layer) -> Vec<Fitted> {
 
 /// The memory for in-flight requests must hold the largest request.
 fn request_memory(layers: BrokerLayers<'_>) -> Option<Fitted> {
-    let (key, cause) = ("queued.max.request.bytes", "socket.request.max.bytes");
+    let key = BrokerConfig::NAMES.queued_max_request_bytes;
+    let cause = BrokerConfig::NAMES.socket_request_max_bytes;
     let number = |key| layers.find(key).value?.as_integer();
     let largest = number(cause)?;
     (largest > number(key)?).then(|| Fitted { key, value: largest.to_string(), cause })
@@ -38,7 +42,7 @@ fn request_memory(layers: BrokerLayers<'_>) -> Option<Fitted> {
 
 /// An advertised address shows that clients are expected from other machines.
 fn listeners(file: &dyn Layer) -> Option<Fitted> {
-    let (key, cause) = ("listeners", "advertised.listeners");
+    let (key, cause) = (LISTENERS, ADVERTISED);
     file.value(cause).map(|_| Fitted { key, value: "PLAINTEXT://:9092".to_owned(), cause })
 }
 
@@ -52,5 +56,5 @@ fn operator_port(layers: BrokerLayers<'_>) -> Option<Fitted> {
             || one.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
     });
     let port = (usual..=u16::MAX).find(|port| listeners.iter().all(|one| one.port != *port))?;
-    (port != usual).then(|| Fitted { key, value: host_port(&host, port), cause: "listeners" })
+    (port != usual).then(|| Fitted { key, value: host_port(&host, port), cause: LISTENERS })
 }

@@ -3,10 +3,6 @@
 
 use std::fmt;
 
-use super::broker::BrokerConfig;
-use super::keys::broker_synonyms;
-use super::node::NodeConfig;
-use super::topic::{ProduceConfig, TopicConfig};
 use super::validator::Validator;
 use super::value::{InvalidReason, Value};
 
@@ -138,43 +134,7 @@ impl Definition {
     /// Whether anything in this release reads the key. Others are accepted, kept and shown, so that
     /// tools and files written for Kafka work, but change nothing.
     pub fn has_effect(&self) -> bool {
-        // `TopicConfig` has a field for it, but the LZ4 encoder has only one level.
-        if self.name == "compression.lz4.level" {
-            return false;
-        }
-        let of_topics = |name: &str| {
-            let mut synonyms = TopicConfig::KEYS.iter().flat_map(|key| broker_synonyms(key));
-            TopicConfig::KEYS.contains(&name) || synonyms.any(|(synonym, _)| *synonym == name)
-        };
-        BrokerConfig::KEYS.contains(&self.name)
-            || super::ConsumerGroupConfig::KEYS.contains(&self.name)
-            || super::BalancerConfig::KEYS.contains(&self.name)
-            || super::subsystems::balancer::LEADER_KEYS.contains(&self.name)
-            || super::AuditConfig::KEYS.contains(&self.name)
-            || super::BudgetConfig::KEYS.contains(&self.name)
-            || super::TransactionConfig::KEYS.contains(&self.name)
-            || super::RepairConfig::KEYS.contains(&self.name)
-            || super::MetricsConfig::KEYS.contains(&self.name)
-            || super::SpaceConfig::KEYS.contains(&self.name)
-            || super::PeerConfig::KEYS.contains(&self.name)
-            || super::SelfCheckConfig::KEYS.contains(&self.name)
-            || NodeConfig::KEYS.contains(&self.name)
-            || ProduceConfig::KEYS.contains(&self.name)
-            || super::subsystems::console::is_console_key(self.name)
-            || super::subsystems::authorizer::KEYS.contains(&self.name)
-            || super::subsystems::schema_validation::KEYS.contains(&self.name)
-            || self.name == super::subsystems::formation::TOPICS
-            || self.name == crate::security::masking::VISIBLE_FIELDS
-            || super::sources::KEYS.contains(&self.name)
-            || super::checks::security::KEYS_IN_EFFECT.contains(&self.name)
-            || super::subsystems::tls::KEYS.contains(&self.name)
-            || super::TelemetryConfig::KEYS.contains(&self.name)
-            || super::subsystems::telemetry::SUBSCRIPTION_KEYS.contains(&self.name)
-            || super::checks::group_rules::KEYS.contains(&self.name)
-            || super::subsystems::remote::has_effect(self.name)
-            || super::subsystems::share::has_effect(self.name)
-            || super::subsystems::streams::has_effect(self.name)
-            || of_topics(self.name)
+        super::keys::has_effect(self.name)
     }
 
     /// Everything worth saying about the key in one text: what it is, what it accepts, how Ottla
@@ -209,32 +169,61 @@ impl Definition {
     }
 }
 
-/// Writes a table of definitions, one key to an entry:
-/// `"name": Type = default, validator, importance, update mode, "documentation";` with `internal`
-/// in front and, where Ottla differs from Kafka, `, differs "how"` before the semicolon.
+/// Declares a table of keys that no typed struct reads. A row is
+/// `"name": ValueType = default, validator, importance, update mode, "description";`.
+///
+/// - The validator is a variant of [`Validator`] or `at_least(…)`, and needs no import.
+/// - `internal` before the name hides the key from listings.
+/// - `as CONSTANT` after the name also declares a constant with the name.
+/// - `, differs "how"` after the description states a difference from Kafka.
 macro_rules! definitions {
     ($(#[$meta:meta])* $table:ident: $(
-        $($internal:ident)? $name:literal: $type:ident = $default:expr, $validator:expr, $importance:ident, $mode:ident,
-        $documentation:literal $(, differs $deviation:literal)?;
+        $($internal:ident)? $name:literal $(as $constant:ident)?: $type:ident =
+            $default:expr, $validator:expr, $importance:ident, $mode:ident,
+            $documentation:literal $(, differs $deviation:literal)?;
     )+) => {
         $(#[$meta])*
-        pub(crate) static $table: &[$crate::config::Definition] = &[$(
-            $crate::config::Definition {
-                name: $name,
-                value_type: $crate::config::ValueType::$type,
-                default: $default,
-                validator: $validator,
-                importance: $crate::config::Importance::$importance,
-                update_mode: $crate::config::UpdateMode::$mode,
-                documentation: $documentation,
-                internal: definitions!(@flag $($internal)?),
-                deviation: definitions!(@option $($deviation)?),
-            },
+        pub(in crate::config) const $table: &[$crate::config::Definition] = &[$(
+            $crate::config::definition::row!(
+                $($internal)? $name, $crate::config::ValueType::$type, $default, $validator,
+                $importance, $mode, $documentation $(, $deviation)?
+            ),
         )+];
+
+        $($(
+            #[doc = concat!("`", $name, "`: ", $documentation, ".")]
+            #[allow(unreachable_pub, reason = "`config` exports only some of the constants")]
+            pub const $constant: &str = $name;
+        )?)+
+    };
+}
+pub(super) use definitions;
+
+/// Expands a row of `definitions!` or `config_struct!` to its [`Definition`].
+macro_rules! row {
+    (
+        $($internal:ident)? $name:literal, $type:expr, $default:expr, $validator:expr,
+        $importance:ident, $mode:ident, $documentation:literal $(, $deviation:literal)?
+    ) => {
+        $crate::config::Definition {
+            name: $name,
+            value_type: $type,
+            default: $default,
+            validator: {
+                #[allow(unused_imports, reason = "a row names only one validator")]
+                use $crate::config::validator::{Validator::*, at_least};
+                $validator
+            },
+            importance: $crate::config::Importance::$importance,
+            update_mode: $crate::config::UpdateMode::$mode,
+            documentation: $documentation,
+            internal: $crate::config::definition::row!(@flag $($internal)?),
+            deviation: $crate::config::definition::row!(@option $($deviation)?),
+        }
     };
     (@flag) => { false };
     (@flag internal) => { true };
     (@option) => { None };
     (@option $deviation:literal) => { Some($deviation) };
 }
-pub(super) use definitions;
+pub(super) use row;

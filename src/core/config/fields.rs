@@ -1,21 +1,25 @@
-//! Typed structs out of tables of keys.
+//! Declares a key, and the field of a typed struct that holds its value, in one row.
 
-use std::fmt;
+use super::{Found, Value, ValueType};
 
-use super::value::Value;
-
-/// A type that a value can become. The conversion cannot fail for a value that passed the key's
-/// validator, which a test holds for every key that a typed struct reads.
+/// The type of a field. It must convert every value that the key's validator accepts.
 pub(super) trait FromValue: Sized {
+    /// The type of a key with such a field.
+    const TYPE: ValueType;
+    /// Whether the field can represent an unset key.
+    const IS_OPTIONAL: bool = false;
+
     fn from_value(value: Option<Value>) -> Option<Self>;
 }
 
 macro_rules! from_value {
-    ($($type:ty: $pattern:pat => $value:expr;)+) => {$(
+    ($($type:ty: $variant:ident;)+) => {$(
         impl FromValue for $type {
+            const TYPE: ValueType = ValueType::$variant;
+
             fn from_value(value: Option<Value>) -> Option<Self> {
                 match value? {
-                    $pattern => Some($value),
+                    Value::$variant(inner) => Some(inner),
                     _ => None,
                 }
             }
@@ -24,22 +28,27 @@ macro_rules! from_value {
 }
 
 from_value! {
-    bool: Value::Boolean(flag) => flag;
-    i16: Value::Short(number) => number;
-    i32: Value::Int(number) => number;
-    f64: Value::Double(number) => number;
-    String: Value::String(text) => text;
-    Vec<String>: Value::List(list) => list;
+    bool: Boolean;
+    i16: Short;
+    i32: Int;
+    f64: Double;
+    String: String;
+    Vec<String>: List;
 }
 
 /// Of every width, since a key of hours (int) stands in for one of milliseconds (long).
 impl FromValue for i64 {
+    const TYPE: ValueType = ValueType::Long;
+
     fn from_value(value: Option<Value>) -> Option<Self> {
         value?.as_integer()
     }
 }
 
 impl<T: FromValue> FromValue for Option<T> {
+    const TYPE: ValueType = T::TYPE;
+    const IS_OPTIONAL: bool = true;
+
     fn from_value(value: Option<Value>) -> Option<Self> {
         match value {
             None => Some(None),
@@ -57,7 +66,14 @@ macro_rules! text_enum {
             $($(#[$doc])* $variant,)+
         }
 
+        impl $name {
+            /// The texts, for the key's validator.
+            pub(in crate::config) const TEXTS: &'static [&'static str] = &[$($text,)+];
+        }
+
         impl $crate::config::fields::FromValue for $name {
+            const TYPE: $crate::config::ValueType = $crate::config::ValueType::String;
+
             fn from_value(value: Option<$crate::config::Value>) -> Option<Self> {
                 match value?.as_text()? {
                     $($text => Some(Self::$variant),)+
@@ -75,38 +91,63 @@ macro_rules! text_enum {
 }
 pub(super) use text_enum;
 
-/// Makes a struct whose fields are read from keys, and the list of those keys.
+/// Declares keys, and a struct with a field for each of them.
+///
+/// A row is like one of `definitions!`, but starts with `"name" as field: RustType`. The Rust type
+/// determines the key's [`ValueType`], and the description documents the field. A doc comment on a
+/// row adds to the field's documentation only.
 macro_rules! config_struct {
-    ($(#[$meta:meta])* $name:ident from $layers:ty {
-        $($(#[$doc:meta])* $field:ident: $type:ty = $key:literal,)+
-    }) => {
+    ($(#[$meta:meta])* $struct:ident from $layers:ty: $(
+        $(#[$doc:meta])* $($internal:ident)? $name:literal as $field:ident: $type:ty =
+            $default:expr, $validator:expr, $importance:ident, $mode:ident,
+            $documentation:literal $(, differs $deviation:literal)?;
+    )+) => {
         $(#[$meta])*
         #[derive(Clone, Debug, PartialEq)]
-        pub struct $name {
-            $($(#[$doc])* pub $field: $type,)+
-        }
+        pub struct $struct {$(
+            #[doc = concat!("`", $name, "`: ", $documentation, ".")]
+            $(#[$doc])*
+            pub $field: $type,
+        )+}
 
-        impl $name {
-            /// The keys that are read, which are those that have an effect.
-            pub const KEYS: &'static [&'static str] = &[$($key,)+];
+        impl $struct {
+            pub(in crate::config) const DEFINITIONS: &'static [$crate::config::Definition] = &[$(
+                $crate::config::definition::row!(
+                    $($internal)? $name, <$type as $crate::config::fields::FromValue>::TYPE,
+                    $crate::config::fields::checked_default::<$type>($default), $validator,
+                    $importance, $mode, $documentation $(, $deviation)?
+                ),
+            )+];
 
             /// Resolves every field from the layers.
             pub fn resolve(layers: $layers) -> Self {
-                Self {
-                    $($field: $crate::config::fields::read($key, layers.find($key)),)+
-                }
+                Self { $($field: $crate::config::fields::read(layers.find($name)),)+ }
             }
         }
+
+        // The block keeps apart the `Names` of several structs in one module.
+        #[allow(dead_code, reason = "a private struct needs only some of the names")]
+        const _: () = {
+            pub struct Names { $(pub $field: &'static str,)+ }
+
+            impl $struct {
+                /// The names of all keys.
+                pub const KEYS: &'static [&'static str] = &[$($name,)+];
+                /// The name of each field's key, in a field of the same name.
+                pub const NAMES: Names = Names { $($field: $name,)+ };
+            }
+        };
     };
 }
 pub(super) use config_struct;
 
-/// Converts what was found for a key.
-pub(super) fn read<T: FromValue>(key: &str, found: super::layers::Found) -> T {
-    T::from_value(found.value).unwrap_or_else(|| mismatch(key))
+/// Fails the compilation unless the field is an `Option` exactly if its key has no default.
+pub(super) const fn checked_default<T: FromValue>(default: Option<&str>) -> Option<&str> {
+    assert!(T::IS_OPTIONAL == default.is_none(), "use an Option exactly if there is no default");
+    default
 }
 
-#[cold]
-fn mismatch<T>(key: impl fmt::Display) -> T {
-    panic!("the type of {key} in its typed struct does not fit its definition")
+/// Converts what was found for a key.
+pub(super) fn read<T: FromValue>(Found { name, value, .. }: Found) -> T {
+    T::from_value(value).unwrap_or_else(|| panic!("a valid value of {name} does not fit its field"))
 }

@@ -2,8 +2,32 @@
 
 use std::fmt;
 
-use super::{checks::rules, host_name::canonical_host_name, layers::BrokerLayers, value::Value};
+use super::{
+    checks::rules, definition::definitions, host_name::canonical_host_name, layers::BrokerLayers,
+    value::Value,
+};
 use crate::base::host_port;
+
+definitions! {
+    DEFINITIONS:
+    "advertised.listeners" as ADVERTISED: List =
+        None, List { may_be_empty: false }, High, PerBroker,
+        "Listener addresses advertised to clients; defaults to listeners",
+        differs "can be changed dynamically, so that clients can find a listener that is added";
+    "controller.listener.names" as CONTROLLER_NAMES: List =
+        Some(""), List { may_be_empty: true }, High, ReadOnly,
+        "Names of the controller listeners, which serve no clients; CONTROLLER if empty",
+        differs "optional; they are not opened, because controllers use ottla.cluster.listener";
+    "listener.security.protocol.map" as PROTOCOL_MAP: String =
+        Some("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"),
+        Any, Low, PerBroker,
+        "Map of listener names to security protocols, as NAME:PROTOCOL,…";
+    "listeners" as LISTENERS: List =
+        Some("PLAINTEXT://127.0.0.1:9092"), List { may_be_empty: false }, High, PerBroker,
+        "Addresses that the node listens on for clients, as NAME://HOST:PORT,…; an empty host \
+         listens on IPv4 and IPv6",
+        differs "the default is the loopback address, unless advertised.listeners is set";
+}
 
 /// How a listener is secured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,15 +147,14 @@ pub struct ListenerSet {
 
 impl ListenerSet {
     /// The dynamic keys that define the listeners.
-    pub const KEYS: &'static [&'static str] =
-        &["advertised.listeners", "listener.security.protocol.map", "listeners"];
+    pub const KEYS: &'static [&'static str] = &[ADVERTISED, PROTOCOL_MAP, LISTENERS];
 
     /// The listeners in effect. Dynamic values that are invalid are ignored.
     ///
     /// # Errors
     /// If the file is invalid, with the key to correct.
     pub fn resolve(layers: BrokerLayers<'_>) -> Result<Self, (&'static str, ListenerError)> {
-        Self::parse(rules::in_effect(layers, "listeners"))
+        Self::parse(rules::in_effect(layers, LISTENERS))
     }
 
     /// The advertised addresses, with the machine's name in place of an empty host. May block.
@@ -147,12 +170,12 @@ impl ListenerSet {
     /// Parses the stored values.
     pub(super) fn parse(layers: BrokerLayers<'_>) -> Result<Self, (&'static str, ListenerError)> {
         let list = |key| layers.stored_value(key).map(|value| value.as_list().to_vec());
-        let mut controllers = list("controller.listener.names").unwrap_or_default();
+        let mut controllers = list(CONTROLLER_NAMES).unwrap_or_default();
         if controllers.is_empty() {
             // Kafka requires the key. Without it, the conventional name must not serve clients.
             controllers.push("CONTROLLER".to_owned());
         }
-        let map = layers.stored_value("listener.security.protocol.map");
+        let map = layers.stored_value(PROTOCOL_MAP);
         let mut map = map.as_ref().and_then(Value::as_text).unwrap_or_default().to_owned();
         // A controller listener needs no entry. The first entry for a name applies.
         map.extend(controllers.iter().map(|name| format!(",{name}:PLAINTEXT")));
@@ -164,10 +187,10 @@ impl ListenerSet {
             parsed.map(|all| all.into_iter().partition(is_controller)).map_err(|error| (key, error))
         };
 
-        let (controller, listeners) = parse("listeners")?;
-        let key = match list("advertised.listeners") {
-            Some(_) => "advertised.listeners",
-            None => "listeners",
+        let (controller, listeners) = parse(LISTENERS)?;
+        let key = match list(ADVERTISED) {
+            Some(_) => ADVERTISED,
+            None => LISTENERS,
         };
         let (_, advertised) = parse(key)?;
         for one in &advertised {

@@ -8,8 +8,8 @@
 //! set at run time is kept by the metadata plane; this module only gives it meaning.
 //!
 //! Invariants: whatever enters a layer was validated by [`incremental`], [`replace`], [`new_topic`]
-//! or [`NodeConfig`]; every default of the table satisfies its own validator; every key that a
-//! typed struct reads has the type of its field. A setting either takes effect or is reported:
+//! or [`NodeConfig`]; every default of the table satisfies its own validator; every key is declared
+//! once, by `config_struct!` or `definitions!`. A setting either takes effect or is reported:
 //! `rules` and `security` reject it, or `audit` names it as ignored.
 //!
 //! It must not read a clock or keep state; the only I/O is reading a node's `sources`, properties
@@ -62,9 +62,7 @@ pub use layers::GroupLayers;
 pub use layers::{BrokerLayers, Found, Layer, Source, TopicLayers};
 pub use listener::ListenerSet;
 pub use listener::{CLUSTER_LISTENER, Listener, ListenerError, SecurityProtocol};
-pub use node::{
-    Address, ClusterTls, LoadError, LogFormat, NodeConfig, Problem, ProblemReason, Warning,
-};
+pub use node::{Address, ClusterTls, LoadError, NodeConfig, Problem, ProblemReason, Warning};
 pub use sources::{Loaded, Origin, Rejected, SettingError, Sources, is_node_variable};
 pub use subsystems::audit_log::{AuditConfig, AuditDestination};
 pub use subsystems::authentication::{Superuser, SuperuserError, read_password};
@@ -76,6 +74,7 @@ pub use subsystems::console::ConsoleMode;
 pub use subsystems::consumer_group::ConsumerGroupConfig;
 pub use subsystems::http::{HTTP_LISTENER, HttpListener, HttpTlsDisabled};
 pub use subsystems::metrics::MetricsConfig;
+pub use subsystems::node::LogFormat;
 pub use subsystems::peers::PeerConfig;
 pub use subsystems::remote::{
     REMOTE_STORAGE_ENABLE, REMOTE_URL, RemoteConfig, RemoteCredentials, RemoteSecret,

@@ -19,21 +19,27 @@ use super::{
     checks::audit::is_unused_in_file,
     definition::Scope,
     host_name::canonical_host_name,
-    keys::{canonical_name, definition, nearest},
+    keys::{
+        canonical_name, definition,
+        log::MIN_LAG,
+        nearest,
+        replication::{FETCH_WAIT, SOCKET_TIMEOUT},
+    },
     layers::{BrokerLayers, Layer, TopicLayers},
     listener::{Listener, ListenerError, ListenerSet, split_address},
     sources::{SettingError, toml_hint},
-    subsystems::http::{HttpListener, is_enabled},
+    subsystems::{
+        http::{
+            COUNT_MAP_ENTRIES, OPERATOR_ADDRESS, REGISTRY_ADDRESS, REGISTRY_ENABLED, is_enabled,
+        },
+        node::{BROKER_ID, FileSettings, LogFormat},
+        peers,
+    },
     topic::TopicConfig,
     units::{UnitError, convert_units},
     value::{InvalidReason, Value},
 };
 use crate::base::{NodeId, host_port};
-
-const ELECTION_TIMEOUT: &str = "ottla.quorum.election.timeout.ms";
-pub(super) const REGISTRY_ENABLED: &str = "ottla.registry.enabled";
-pub(super) const COUNT_MAP_ENTRIES: &str = "ottla.registry.protobuf.count.map.entries";
-const REGISTRY_LISTENER: &str = HttpListener::REGISTRY.address_key;
 
 /// A node's static configuration: its identity, listeners and directories.
 #[derive(Clone, PartialEq)]
@@ -118,15 +124,6 @@ impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&host_port(&self.host, self.port))
     }
-}
-
-/// The form of the node's own log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogFormat {
-    /// For people.
-    Text,
-    /// One JSON object per line.
-    Json,
 }
 
 /// A key of the file that does nothing.
@@ -246,44 +243,9 @@ pub(super) struct Setting {
 }
 
 impl NodeConfig {
-    /// The keys that become fields of this struct.
-    pub const KEYS: &'static [&'static str] = &[
-        "advertised.listeners",
-        "broker.id",
-        "broker.rack",
-        "controller.listener.names",
-        "listener.security.protocol.map",
-        "listeners",
-        "log.dir",
-        "log.dirs",
-        "metadata.log.dir",
-        "node.id",
-        "ottla.bootstrap.voters",
-        "ottla.migration.absent.nodes",
-        "ottla.broker.unfence.backoff.max.ms",
-        "ottla.cluster.advertised.listener",
-        "ottla.cluster.idle.timeout.ms",
-        "ottla.cluster.failure.detector.timeout.ms",
-        "ottla.cluster.keep.alive.ms",
-        "ottla.cluster.listener",
-        "ottla.cluster.replica.connections",
-        "ottla.cluster.secret",
-        "ottla.cluster.tls.ca",
-        "ottla.cluster.tls.cert",
-        "ottla.cluster.tls.key",
-        "ottla.http.listener",
-        "ottla.link.allowed.files",
-        "ottla.link.secret.key",
-        "ottla.log.format",
-        "ottla.log.journal.bytes",
-        "ottla.log.level",
-        "ottla.quorum.election.timeout.ms",
-        "ottla.quorum.voters.target",
-        "ottla.registry.enabled",
-        "ottla.registry.listener",
-        "ottla.registry.protobuf.count.map.entries",
-        "ottla.seeds",
-    ];
+    fn file_settings(&self) -> FileSettings {
+        FileSettings::resolve(self.layers(&(), &()))
+    }
 
     /// The directory with the metadata.
     #[must_use]
@@ -294,28 +256,26 @@ impl NodeConfig {
     /// `ottla.quorum.election.timeout.ms`.
     #[must_use]
     pub fn election_timeout(&self) -> Duration {
-        Reader { file: &self.settings, lines: &BTreeMap::new() }.millis(ELECTION_TIMEOUT)
+        millis(self.file_settings().election_timeout_ms)
     }
 
     /// `ottla.log.journal.bytes`.
     #[must_use]
     pub fn journal_bytes(&self) -> u64 {
-        let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
-        u64::try_from(reader.number("ottla.log.journal.bytes")).unwrap_or(0)
+        u64::try_from(self.file_settings().journal_bytes).unwrap_or(0)
     }
 
     /// `ottla.cluster.replica.connections`; 0 to derive it from the number of cores.
     #[must_use]
     pub fn replica_connections(&self) -> u8 {
-        let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
-        u8::try_from(reader.number("ottla.cluster.replica.connections")).unwrap_or(0)
+        u8::try_from(self.file_settings().replica_connections).unwrap_or(0)
     }
 
     /// `ottla.registry.listener`, if this node runs the Schema Registry.
     #[must_use]
     pub fn registry_listener(&self) -> Option<Address> {
         let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
-        address(&reader.text(REGISTRY_LISTENER)?)
+        address(&reader.text(REGISTRY_ADDRESS)?)
             .filter(|_| is_enabled(&self.settings, REGISTRY_ENABLED) && !self.is_controller_only())
     }
 
@@ -421,7 +381,7 @@ impl NodeConfig {
         match config {
             Some(config) if problems.is_empty() => {
                 // Clients of Kafka's that read the id read either name.
-                for name in ["node.id", "broker.id"] {
+                for name in [FileSettings::NAMES.node_id, BROKER_ID] {
                     settings.insert(name.to_owned(), config.node_id.to_string());
                 }
                 Ok(Self { settings, warnings, ..config })
@@ -522,19 +482,21 @@ impl Reader<'_> {
     }
 
     fn read(&self, problems: &mut Vec<Problem>) -> Option<NodeConfig> {
-        let node_id = self.node_id(problems);
+        let settings = FileSettings::resolve(self.layers());
+        let node_id = self.node_id(settings.node_id, problems);
         let listeners = self.listeners(problems);
-        let cluster = self.address("ottla.cluster.listener", problems);
-        let cluster_advertised = self.address("ottla.cluster.advertised.listener", problems);
+        let cluster = self.address(peers::ADDRESS, problems);
+        let cluster_advertised = self.address(peers::ADVERTISED_ADDRESS, problems);
         let cluster_tls = self.cluster_tls(problems);
-        let http_listener = self.address("ottla.http.listener", problems);
-        if self.text(REGISTRY_LISTENER).as_deref().and_then(address).is_none() {
-            problems.push(self.problem(REGISTRY_LISTENER, ProblemReason::Address));
+        let http_listener = self.address(OPERATOR_ADDRESS, problems);
+        if self.text(REGISTRY_ADDRESS).as_deref().and_then(address).is_none() {
+            problems.push(self.problem(REGISTRY_ADDRESS, ProblemReason::Address));
         }
         let (listeners, advertised_listeners) = listeners?;
         let cluster_listener = cluster?;
-        let mut data_dirs: Vec<_> = self.texts("log.dirs").into_iter().map(PathBuf::from).collect();
-        let mut metadata_dir = self.text("metadata.log.dir").map(PathBuf::from);
+        let mut data_dirs: Vec<_> =
+            settings.log_dirs.into_iter().flatten().map(PathBuf::from).collect();
+        let mut metadata_dir = settings.metadata_dir.map(PathBuf::from);
         if let Some(at) = data_dirs.iter().position(|dir| Some(dir) == metadata_dir.as_ref()) {
             data_dirs[..=at].rotate_right(1);
             metadata_dir = None;
@@ -551,30 +513,27 @@ impl Reader<'_> {
             },
             cluster_listener,
             cluster_tls,
-            cluster_keep_alive: self.millis("ottla.cluster.keep.alive.ms"),
-            cluster_idle_timeout: self.millis("ottla.cluster.idle.timeout.ms"),
-            cluster_suspicion_timeout: self.millis("ottla.cluster.failure.detector.timeout.ms"),
+            cluster_keep_alive: millis(settings.keep_alive_ms),
+            cluster_idle_timeout: millis(settings.idle_timeout_ms),
+            cluster_suspicion_timeout: millis(settings.failure_detector_timeout_ms),
             http_listener,
             // Those that are no addresses were refused by the key's validator.
-            seeds: self.texts("ottla.seeds").iter().filter_map(|text| address(text)).collect(),
-            voters_target: usize::try_from(self.number("ottla.quorum.voters.target")).unwrap_or(0),
-            rack: self.text("broker.rack"),
-            log_level: self.text("ottla.log.level").unwrap_or_default(),
-            log_format: match self.text("ottla.log.format").as_deref() {
-                Some("json") => LogFormat::Json,
-                _ => LogFormat::Text,
-            },
+            seeds: settings.seeds.iter().filter_map(|text| address(text)).collect(),
+            voters_target: usize::try_from(settings.voters_target).unwrap_or(0),
+            rack: settings.rack,
+            log_level: settings.log_level,
+            log_format: settings.log_format,
             settings: BTreeMap::new(),
             warnings: Vec::new(),
         })
     }
 
-    fn node_id(&self, problems: &mut Vec<Problem>) -> Option<NodeId> {
-        let number = self.layers().find("node.id").value.and_then(|value| value.as_integer());
+    fn node_id(&self, number: Option<i32>, problems: &mut Vec<Problem>) -> Option<NodeId> {
+        let name = FileSettings::NAMES.node_id;
         let id = number.and_then(|number| u32::try_from(number).ok()).map(NodeId);
-        let was_refused = problems.iter().any(|one| one.name == "node.id");
+        let was_refused = problems.iter().any(|one| one.name == name);
         if id.is_none() && !was_refused {
-            problems.push(self.problem("node.id", ProblemReason::Missing));
+            problems.push(self.problem(name, ProblemReason::Missing));
         }
         id
     }
@@ -598,8 +557,7 @@ impl Reader<'_> {
 
     /// All of the three files, or none.
     fn cluster_tls(&self, problems: &mut Vec<Problem>) -> Option<ClusterTls> {
-        const KEYS: [&str; 3] =
-            ["ottla.cluster.tls.ca", "ottla.cluster.tls.cert", "ottla.cluster.tls.key"];
+        const KEYS: [&str; 3] = [peers::TLS_CA, peers::TLS_CERT, peers::TLS_KEY];
         let found = KEYS.map(|key| self.text(key).filter(|text| !text.is_empty()));
         let set = KEYS.iter().zip(&found).find(|(_, text)| text.is_some()).map(|(key, _)| *key);
         for (key, text) in KEYS.iter().zip(&found) {
@@ -611,16 +569,8 @@ impl Reader<'_> {
         Some(ClusterTls { ca: ca?, certificate: certificate?, key: key? })
     }
 
-    fn millis(&self, key: &str) -> Duration {
-        Duration::from_millis(u64::try_from(self.number(key)).unwrap_or(0))
-    }
-
     fn text(&self, key: &str) -> Option<String> {
         self.layers().find(key).value.and_then(|value| value.as_text().map(str::to_owned))
-    }
-
-    fn texts(&self, key: &str) -> Vec<String> {
-        self.layers().find(key).value.map(|value| value.as_list().to_vec()).unwrap_or_default()
     }
 
     fn number(&self, key: &str) -> i64 {
@@ -633,17 +583,19 @@ impl Reader<'_> {
         let layers = TopicLayers { topic: &(), broker: self.layers() };
         let topic = TopicConfig::resolve(layers);
         if let Err(conflict) = check_topic_lags(&topic) {
-            problems.push(self.problem("log.cleaner.min.compaction.lag.ms", conflict));
+            problems.push(self.problem(MIN_LAG, conflict));
         }
         if topic.retention_ms == 0 {
-            let name = layers.find("retention.ms").name;
+            let name = layers.find(TopicConfig::NAMES.retention_ms).name;
             problems.push(self.problem(name, ProblemReason::NoTime));
         }
+        let broker_key = BrokerConfig::NAMES;
+        let node_key = FileSettings::NAMES;
         for (key, other) in [
-            ("group.max.session.timeout.ms", "group.min.session.timeout.ms"),
-            ("ottla.cluster.idle.timeout.ms", "ottla.cluster.keep.alive.ms"),
-            ("replica.lag.time.max.ms", "replica.fetch.wait.max.ms"),
-            ("replica.socket.timeout.ms", "replica.fetch.wait.max.ms"),
+            (broker_key.group_max_session_timeout_ms, broker_key.group_min_session_timeout_ms),
+            (node_key.idle_timeout_ms, node_key.keep_alive_ms),
+            (broker_key.replica_lag_time_max_ms, FETCH_WAIT),
+            (SOCKET_TIMEOUT, FETCH_WAIT),
         ] {
             let least = self.number(other);
             if self.number(key) < least {
@@ -652,9 +604,10 @@ impl Reader<'_> {
         }
         // A stall that the quorum tolerates must neither close its connections nor expire every
         // lease. The default is exempt, so that files without the key stay valid.
-        if self.file.contains_key(ELECTION_TIMEOUT) {
-            let (other, least) = (ELECTION_TIMEOUT, self.number(ELECTION_TIMEOUT));
-            for key in ["broker.session.timeout.ms", "ottla.cluster.idle.timeout.ms"] {
+        if self.file.contains_key(node_key.election_timeout_ms) {
+            let other = node_key.election_timeout_ms;
+            let least = self.number(other);
+            for key in [broker_key.broker_session_timeout_ms, node_key.idle_timeout_ms] {
                 if self.number(key) < least {
                     problems.push(self.problem(key, ProblemReason::BelowOther { other, least }));
                 }
@@ -663,11 +616,15 @@ impl Reader<'_> {
         let broker = BrokerConfig::resolve(self.layers());
         let least = i64::from(broker.socket_request_max_bytes);
         if (1..least).contains(&broker.queued_max_request_bytes) {
-            let other = "socket.request.max.bytes";
+            let other = broker_key.socket_request_max_bytes;
             let reason = ProblemReason::BelowOther { other, least };
-            problems.push(self.problem("queued.max.request.bytes", reason));
+            problems.push(self.problem(broker_key.queued_max_request_bytes, reason));
         }
     }
+}
+
+fn millis(value: i32) -> Duration {
+    Duration::from_millis(u64::try_from(value).unwrap_or(0))
 }
 
 fn address(text: &str) -> Option<Address> {

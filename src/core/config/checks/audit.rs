@@ -9,7 +9,12 @@ use crate::config::{
     keys::{definition, listener_of},
     layers::{BrokerLayers, Source},
     listener::ListenerSet,
-    subsystems::{authorizer, telemetry, tls},
+    subsystems::{
+        authorizer, console, http,
+        node::{BROKER_ID, FileSettings, LOG_DIR},
+        roles::ROLES,
+        telemetry, tls,
+    },
 };
 
 /// The end of the class name of Kafka's rack-aware replica selector (KIP-392).
@@ -95,27 +100,24 @@ pub(in crate::config) fn is_unused_in_file(layers: BrokerLayers<'_>, name: &str)
     let text = layers.file.value(name).unwrap_or_default();
     let roles = || ProcessRoles::of_file(layers.file);
     match name {
-        "process.roles" if roles() != ProcessRoles::Combined => false,
+        ROLES if roles() != ProcessRoles::Combined => false,
         _ if name.starts_with("ottla.registry.") && roles() == ProcessRoles::ControllerOnly => true,
         // The controller reads it from the metadata only.
         "ottla.broker.drain" => true,
         // `sources` withdraws the warning if it applies the key.
         _ if crate::config::sources::KEYS.contains(&name) => true,
-        "broker.id" => layers.find("node.id").value != layers.find(name).value,
+        BROKER_ID => layers.find(FileSettings::NAMES.node_id).value != layers.find(name).value,
         authorizer::SUPER_USERS | authorizer::ALLOW_IF_NO_ACL => {
             !layers.file.value(authorizer::CLASS).is_some_and(authorizer::names_authorizer)
         }
-        "ottla.registry.listener"
-        | "ottla.registry.tls.enable"
-        | crate::config::node::COUNT_MAP_ENTRIES => !crate::config::subsystems::http::is_enabled(
-            layers.file,
-            crate::config::node::REGISTRY_ENABLED,
-        ),
-        _ if crate::config::subsystems::console::is_unused(layers.file, name) => true,
-        _ if crate::config::subsystems::http::uses_tls_key(layers.file, name) => {
+        http::REGISTRY_ADDRESS | http::REGISTRY_TLS | http::COUNT_MAP_ENTRIES => {
+            !http::is_enabled(layers.file, http::REGISTRY_ENABLED)
+        }
+        _ if console::is_unused(layers.file, name) => true,
+        _ if http::uses_tls_key(layers.file, name) => {
             matches!(audit_setting(Scope::Broker, name, text), Some(Ignored::Unused(_)))
         }
-        "log.dir" => layers.file.value("log.dirs").is_some(),
+        LOG_DIR => layers.file.value(FileSettings::NAMES.log_dirs).is_some(),
         _ => {
             matches!(audit_setting(Scope::Broker, name, text), Some(Ignored::Unused(_)))
                 || missing_listener(layers, name).is_some()

@@ -11,18 +11,10 @@ use crate::config::{
     value::Value,
 };
 
-/// The group keys that the coordinator reads.
-pub(in crate::config) const KEYS: [&str; 3] = [
-    "consumer.assignment.interval.ms",
-    "consumer.heartbeat.interval.ms",
-    "consumer.session.timeout.ms",
-];
-
-/// Whether a broker key is the default or a limit of one of these group keys.
-pub(in crate::config) fn is_default_or_limit(broker_key: &str, group_keys: &[&str]) -> bool {
+/// Whether a broker key is the default or a limit of a group key.
+pub(in crate::config) fn is_default_or_limit(broker_key: &str, group_key: &str) -> bool {
     broker_key.strip_prefix("group.").is_some_and(|rest| {
-        let is_limit = |key: &&str| limit_keys(key).iter().any(|limit| limit == broker_key);
-        group_keys.contains(&rest) || group_keys.iter().any(is_limit)
+        rest == group_key || limit_keys(group_key).iter().any(|limit| limit == broker_key)
     })
 }
 

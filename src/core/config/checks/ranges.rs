@@ -5,13 +5,13 @@
 //! Differs from Kafka: a key can always be deleted, however far that moves its value.
 
 use crate::config::{
-    AlterError, BrokerLayers, Change, Scope, Target, Value, Violation,
+    AlterError, BrokerConfig, BrokerLayers, Change, Scope, Target, Value, Violation,
     alter::Changed,
     keys::{definition, listener_of},
 };
 
-const CLEANER_BUFFER: &str = "log.cleaner.dedupe.buffer.size";
-const CLEANER_THREADS: &str = "log.cleaner.threads";
+const CLEANER_BUFFER: &str = BrokerConfig::NAMES.log_cleaner_dedupe_buffer_size_bytes;
+const CLEANER_THREADS: &str = BrokerConfig::NAMES.log_cleaner_threads;
 
 /// One change may at most halve or double these.
 const THREAD_POOLS: [&str; 10] = [

@@ -8,22 +8,20 @@
 use super::security;
 use crate::config::{
     alter::{AlterError, Change, Changed, Target, check_lags},
-    broker::parse_connection_override,
+    broker::{BrokerConfig, parse_connection_override},
+    keys::log::{MAX_LAG, MIN_LAG, RETENTION},
     layers::{BrokerLayers, Layer},
     listener::{ListenerError, ListenerSet},
     node::NodeConfig,
-    subsystems::{authorizer::STANDARD_AUTHORIZER, roles::ProcessRoles},
+    subsystems::{authorizer::STANDARD_AUTHORIZER, node::FileSettings, roles::ProcessRoles},
     value::{InvalidReason, Value},
 };
 
-const RETENTION: &str = "log.retention.ms";
-const MIN_LAG: &str = "log.cleaner.min.compaction.lag.ms";
-const MAX_LAG: &str = "log.cleaner.max.compaction.lag.ms";
-const CLEANER_BUFFER: &str = "log.cleaner.dedupe.buffer.size";
-const CLEANER_THREADS: &str = "log.cleaner.threads";
-const OVERRIDES: &str = "max.connections.per.ip.overrides";
+const CLEANER_BUFFER: &str = BrokerConfig::NAMES.log_cleaner_dedupe_buffer_size_bytes;
+const CLEANER_THREADS: &str = BrokerConfig::NAMES.log_cleaner_threads;
+const OVERRIDES: &str = BrokerConfig::NAMES.max_connections_per_ip_overrides;
 
-const VOTERS_TARGET: &str = "ottla.quorum.voters.target";
+const VOTERS_TARGET: &str = FileSettings::NAMES.voters_target;
 const CLEANER_BYTES_PER_THREAD: i64 = 1 << 20;
 /// Each listener takes a file descriptor and a place in the broker's registration.
 const LISTENERS_MAX: usize = 256;

@@ -13,44 +13,6 @@ use crate::config::{
     },
 };
 
-/// The authentication and quota keys that have an effect.
-pub(in crate::config) const KEYS_IN_EFFECT: &[&str] = &[
-    authentication::FAILED_LOGIN_DELAY,
-    authentication::LOGIN_TIMEOUT,
-    authentication::SCRAM_USERS,
-    authentication::SUPERUSER_NAME,
-    authentication::SUPERUSER_PASSWORD_FILE,
-    crate::config::subsystems::http::ANONYMOUS_METRICS,
-    crate::config::HttpListener::OPERATOR.tls_key,
-    crate::config::HttpListener::REGISTRY.tls_key,
-    "connections.max.reauth.ms",
-    "delegation.token.expiry.check.interval.ms",
-    "delegation.token.expiry.time.ms",
-    "delegation.token.max.lifetime.ms",
-    "delegation.token.secret.key",
-    "controller.quota.window.num",
-    "controller.quota.window.size.seconds",
-    "quota.window.num",
-    "quota.window.size.seconds",
-    "sasl.enabled.mechanisms",
-    "sasl.jaas.config",
-    "sasl.kerberos.principal.to.local.rules",
-    "sasl.oauthbearer.allow.unverified.audience",
-    "sasl.oauthbearer.allow.unverified.issuer",
-    "sasl.oauthbearer.clock.skew.seconds",
-    "sasl.oauthbearer.expected.audience",
-    "sasl.oauthbearer.expected.issuer",
-    "sasl.oauthbearer.jwks.endpoint.refresh.ms",
-    "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
-    "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
-    "sasl.oauthbearer.jwks.endpoint.url",
-    "sasl.oauthbearer.jwt.validator.class",
-    "sasl.oauthbearer.sub.claim.name",
-    "ottla.sasl.oauthbearer.allowed.algorithms",
-    "ottla.sasl.oauthbearer.groups.claim",
-    "sasl.server.callback.handler.class",
-];
-
 /// The keys that request a protection unless they are empty or have their default value, each with
 /// the consequence of ignoring it.
 const KEYS: [(&str, &str); 4] = [

@@ -14,7 +14,7 @@ use reqwest::Url;
 use super::SystemProperties;
 use crate::{
     base::text::{Encoding, decode_file},
-    config::jvm,
+    config::{jvm, subsystems::sasl::JAAS_CONFIG},
     security::{
         Mechanism, Properties,
         jaas::{Sections, SyntaxError, format_entry},
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The key that takes precedence over the file.
-pub const KEY: &str = "sasl.jaas.config";
+pub const KEY: &str = JAAS_CONFIG;
 
 pub(in crate::config) const PROPERTY: &str = "java.security.auth.login.config";
 pub(in crate::config) const PLAIN_MODULE: &str =

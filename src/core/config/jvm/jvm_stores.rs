@@ -5,7 +5,7 @@
 
 use super::{SystemProperties, jaas_file::KEY as JAAS};
 use crate::{
-    config::jvm,
+    config::{jvm, subsystems::tls::TRUST_STORE as LOCATION},
     security::{
         Properties,
         jaas::{JaasEntry, format_entry},
@@ -15,7 +15,6 @@ use crate::{
 pub(in crate::config) const PROPERTY: &str = "javax.net.ssl.trustStore";
 const PASSWORD_PROPERTY: &str = "javax.net.ssl.trustStorePassword";
 const KEY_STORE_PROPERTY: &str = "javax.net.ssl.keyStore";
-const LOCATION: &str = "ssl.truststore.location";
 
 /// The settings that give a client the JVM's trust store. `lookup` returns the value of a variable.
 #[must_use]

@@ -1,27 +1,11 @@
 //! Broker keys of the node, its identity and the metadata quorum.
 
 use crate::config::definition::definitions;
-use crate::config::validator::Validator::{Any, List, ListOf};
-use crate::config::validator::at_least;
 
 definitions! {
     CLUSTER:
-    "auto.leader.rebalance.enable": Boolean = Some("true"), Any, High, ReadOnly,
-        "Periodically move leadership back to preferred replicas";
-    "broker.heartbeat.interval.ms": Int = Some("2000"), Any, Medium, ReadOnly,
-        "Interval between broker heartbeats to the controller";
-    "broker.id": Int = Some("-1"), Any, High, ReadOnly,
-        "Former name of node.id";
-    "broker.rack": String = None, Any, Medium, ReadOnly,
-        "Rack of the broker, used for rack-aware replica placement and fetching from the closest \
-         replica";
-    "broker.session.timeout.ms": Int = Some("9000"), Any, Medium, ReadOnly,
-        "Time without a heartbeat after which a broker is fenced";
     "controlled.shutdown.enable": Boolean = Some("true"), Any, Medium, ReadOnly,
         "Move leadership to other brokers before the node shuts down";
-    "controller.listener.names": List = Some(""), List { may_be_empty: true }, High, ReadOnly,
-        "Names of the controller listeners, which serve no clients; CONTROLLER if empty",
-        differs "optional; they are not opened, because controllers use ottla.cluster.listener";
     internal "controller.performance.always.log.threshold.ms": Long = Some("2000"),
         at_least(0), Medium, ReadOnly,
         "Log every controller event that takes longer than this";
@@ -32,9 +16,6 @@ definitions! {
         "Time the quorum leader accumulates writes before flushing them";
     "controller.quorum.auto.join.enable": Boolean = Some("false"), Any, Low, ReadOnly,
         "Let a controller join the quorum as a voter automatically";
-    "controller.quorum.bootstrap.servers": List = Some(""), Any, High, ReadOnly,
-        "Addresses used to discover the metadata quorum",
-        differs "the default of ottla.seeds; no effect in a TOML file";
     "controller.quorum.election.backoff.max.ms": Int = Some("1000"), at_least(0), High, ReadOnly,
         "Maximum backoff before a new election after a failed one";
     "controller.quorum.election.timeout.ms": Int = Some("1000"), at_least(0), High, ReadOnly,
@@ -49,13 +30,6 @@ definitions! {
         "Timeout for requests between voters";
     "controller.quorum.retry.backoff.ms": Int = Some("20"), at_least(0), Low, ReadOnly,
         "Backoff before retrying a failed request between voters";
-    "controller.quorum.voters": List = Some(""), Any, High, ReadOnly,
-        "Voters of the metadata quorum, as ID@HOST:PORT,…",
-        differs "the default of ottla.seeds and ottla.bootstrap.voters; no effect in a TOML file";
-    "controller.quota.window.num": Int = Some("11"), at_least(1), Low, ReadOnly,
-        "Number of samples retained for controller mutation quotas";
-    "controller.quota.window.size.seconds": Int = Some("1"), at_least(1), Low, ReadOnly,
-        "Duration of each sample for controller mutation quotas";
     "controller.socket.timeout.ms": Int = Some("30000"), Any, Medium, ReadOnly,
         "Socket timeout for connections to a controller";
     "early.start.listeners": List = None, List { may_be_empty: true }, High, ReadOnly,
@@ -68,11 +42,6 @@ definitions! {
         "Size of a metadata segment, for tests";
     internal "internal.metadata.max.batch.size.in.bytes": Int = Some("8388608"), Any, Low, ReadOnly,
         "Maximum batch size in the metadata log";
-    "leader.imbalance.check.interval.seconds": Long = Some("300"), at_least(1), High, ReadOnly,
-        "Interval between checks for partitions not led by their preferred replica";
-    "metadata.log.dir": String = None, Any, High, ReadOnly,
-        "Directory for the metadata log, which the node needs to run; defaults to the first of \
-         log.dirs";
     "metadata.log.max.record.bytes.between.snapshots": Long = Some("20971520"),
         at_least(1), High, ReadOnly,
         "Bytes of metadata records after which a snapshot is created";
@@ -88,13 +57,6 @@ definitions! {
         "Maximum combined size of the metadata log and snapshots to retain";
     "metadata.max.retention.ms": Long = Some("604800000"), Any, High, ReadOnly,
         "Retention time of the metadata log and snapshots";
-    "node.id": Int = None, at_least(0), High, ReadOnly,
-        "Id of this node, unique in the cluster";
-    "process.roles": List = Some("broker,controller"),
-        ListOf { allowed: &["broker", "controller"], may_be_empty: false }, High, ReadOnly,
-        "Roles of this process: broker, controller or both",
-        differs "optional; a controller with a client listener is also a broker, and a broker can \
-                 be made a voter";
     internal "server.max.startup.time.ms": Long = Some("9223372036854775807"),
         at_least(0), Medium, ReadOnly,
         "Maximum time allowed for startup";

@@ -1,17 +1,20 @@
-//! The tables of keys, one file per area, and the look-up by name.
+//! The list of all tables of keys, and the look-up by name.
+//!
+//! A key that the node reads is declared beside the code that reads it. The files of this folder
+//! hold the other keys, by area: the broker's defaults and limits for topics and groups, and the
+//! keys that are accepted only for compatibility.
 //!
 //! Names, types, defaults and validators are those of Kafka 4.4.0 (`KafkaConfig`, `LogConfig`,
 //! `GroupConfig`, `ClientMetricsConfigs`), read from the running broker; the words are Ottla's.
 
 mod cluster;
 mod group;
-mod log;
+pub(super) mod log;
 mod network;
 mod oauth;
 mod other;
-mod ottla;
 mod remote;
-mod replication;
+pub(super) mod replication;
 mod resource;
 mod security;
 mod share;
@@ -21,32 +24,104 @@ mod transaction;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use super::definition::{Definition, Scope};
+use crate::config::{self, Definition, Scope, checks::group_rules, sources, subsystems};
+
+/// The tables of the keys that the node reads.
+const READ: &[(Scope, &[Definition])] = &[
+    (Scope::Broker, config::AuditConfig::DEFINITIONS),
+    (Scope::Broker, config::BalancerConfig::DEFINITIONS),
+    (Scope::Broker, config::BrokerConfig::DEFINITIONS),
+    (Scope::Broker, config::BudgetConfig::DEFINITIONS),
+    (Scope::Broker, config::ConsumerGroupConfig::DEFINITIONS),
+    (Scope::Broker, config::MetricsConfig::DEFINITIONS),
+    (Scope::Broker, config::PeerConfig::DEFINITIONS),
+    (Scope::Broker, config::RemoteConfig::DEFINITIONS),
+    (Scope::Broker, config::RemoteStoreConfig::DEFINITIONS),
+    (Scope::Broker, config::RepairConfig::DEFINITIONS),
+    (Scope::Broker, config::SelfCheckConfig::DEFINITIONS),
+    (Scope::Broker, config::ShareConfig::DEFINITIONS),
+    (Scope::Broker, config::ShareCoordinatorConfig::DEFINITIONS),
+    (Scope::Broker, config::SpaceConfig::DEFINITIONS),
+    (Scope::Broker, config::TelemetryConfig::DEFINITIONS),
+    (Scope::Broker, config::TransactionConfig::DEFINITIONS),
+    (Scope::Broker, config::listener::DEFINITIONS),
+    (Scope::Broker, sources::kraft::DEFINITIONS),
+    (Scope::Broker, sources::secrets::DEFINITIONS),
+    (Scope::Broker, subsystems::authentication::DEFINITIONS),
+    (Scope::Broker, subsystems::authorizer::DEFINITIONS),
+    (Scope::Broker, subsystems::balancer::DEFINITIONS),
+    (Scope::Broker, subsystems::console::DEFINITIONS),
+    (Scope::Broker, subsystems::formation::DEFINITIONS),
+    (Scope::Broker, subsystems::http::DEFINITIONS),
+    (Scope::Broker, subsystems::link::DEFINITIONS),
+    (Scope::Broker, subsystems::node::DEFINITIONS),
+    (Scope::Broker, subsystems::node::FileSettings::DEFINITIONS),
+    (Scope::Broker, subsystems::peers::DEFINITIONS),
+    (Scope::Broker, subsystems::quota::DEFINITIONS),
+    (Scope::Broker, subsystems::remote::DEFINITIONS),
+    (Scope::Broker, subsystems::roles::DEFINITIONS),
+    (Scope::Broker, subsystems::sasl::DEFINITIONS),
+    (Scope::Broker, subsystems::streams::DEFINITIONS),
+    (Scope::Broker, subsystems::tls::DEFINITIONS),
+    (Scope::Topic, config::ProduceConfig::DEFINITIONS),
+    (Scope::Topic, config::RemoteTopicConfig::DEFINITIONS),
+    (Scope::Topic, config::TopicConfig::DEFINITIONS),
+    (Scope::Topic, subsystems::balancer::TOPIC_DEFINITIONS),
+    (Scope::Topic, subsystems::console::TOPIC_DEFINITIONS),
+    (Scope::Topic, subsystems::schema_validation::Settings::DEFINITIONS),
+    (Scope::Topic, subsystems::share::TOPIC_DEFINITIONS),
+    (Scope::Group, config::ShareGroupConfig::DEFINITIONS),
+    (Scope::Group, config::StreamsGroupConfig::DEFINITIONS),
+    (Scope::Group, subsystems::consumer_group::GROUP_DEFINITIONS),
+    (Scope::ClientMetrics, subsystems::telemetry::DEFINITIONS),
+];
+
+/// The tables of the other keys. They have an effect only as a default or limit of one in [`READ`].
+const OTHER: &[(Scope, &[Definition])] = &[
+    (Scope::Broker, cluster::CLUSTER),
+    (Scope::Broker, group::GROUP),
+    (Scope::Broker, log::LOG),
+    (Scope::Broker, network::NETWORK),
+    (Scope::Broker, oauth::OAUTH),
+    (Scope::Broker, other::OTHER),
+    (Scope::Broker, remote::REMOTE),
+    (Scope::Broker, replication::REPLICATION),
+    (Scope::Broker, security::SECURITY),
+    (Scope::Broker, share::SHARE),
+    (Scope::Broker, transaction::TRANSACTION),
+    (Scope::Topic, topic::TOPIC),
+    (Scope::Group, resource::GROUP_RESOURCE),
+];
 
 type Index = BTreeMap<&'static str, &'static Definition>;
 
-static BROKER: LazyLock<Index> = LazyLock::new(|| {
-    index(&[
-        cluster::CLUSTER,
-        group::GROUP,
-        log::LOG,
-        network::NETWORK,
-        oauth::OAUTH,
-        ottla::OTTLA,
-        other::OTHER,
-        remote::REMOTE,
-        replication::REPLICATION,
-        security::SECURITY,
-        share::SHARE,
-        transaction::TRANSACTION,
-    ])
-});
-static TOPIC: LazyLock<Index> = LazyLock::new(|| index(&[topic::TOPIC]));
-static GROUP: LazyLock<Index> = LazyLock::new(|| index(&[resource::GROUP_RESOURCE]));
-static CLIENT_METRICS: LazyLock<Index> = LazyLock::new(|| index(&[resource::CLIENT_METRICS]));
+static BROKER: LazyLock<Index> = LazyLock::new(|| index(Scope::Broker));
+static TOPIC: LazyLock<Index> = LazyLock::new(|| index(Scope::Topic));
+static GROUP: LazyLock<Index> = LazyLock::new(|| index(Scope::Group));
+static CLIENT_METRICS: LazyLock<Index> = LazyLock::new(|| index(Scope::ClientMetrics));
 
-fn index(tables: &[&'static [Definition]]) -> Index {
-    tables.iter().copied().flatten().map(|one| (one.name, one)).collect()
+fn index(scope: Scope) -> Index {
+    let mut index = Index::new();
+    let tables = READ.iter().chain(OTHER).filter(|(own, _)| *own == scope);
+    for key in tables.flat_map(|(_, table)| *table) {
+        assert!(index.insert(key.name, key).is_none(), "{} is declared twice", key.name);
+    }
+    index
+}
+
+/// Whether the node reads `name`, either itself or as a default or limit of a topic or group key.
+pub(super) fn has_effect(name: &str) -> bool {
+    // `TopicConfig` has a field for it, but the LZ4 encoder has only one level.
+    if name == config::TopicConfig::NAMES.compression_lz4_level {
+        return false;
+    }
+    let applies_to = |scope, key: &Definition| match scope {
+        _ if key.name == name => true,
+        Scope::Topic => broker_synonyms(key.name).iter().any(|(synonym, _)| *synonym == name),
+        Scope::Group => group_rules::is_default_or_limit(name, key.name),
+        Scope::Broker | Scope::ClientMetrics => false,
+    };
+    READ.iter().any(|(scope, table)| table.iter().any(|key| applies_to(*scope, key)))
 }
 
 fn of(scope: Scope) -> &'static Index {

@@ -1,14 +1,9 @@
 //! Broker keys of SASL/OAUTHBEARER.
 
 use crate::config::definition::definitions;
-use crate::config::validator::Validator::{Any, Between, List, OneOfAnyCase};
 
 definitions! {
     OAUTH:
-    "sasl.oauthbearer.allow.unverified.audience": Boolean = Some("false"), Any, Low, ReadOnly,
-        "Accept a token without checking its audience";
-    "sasl.oauthbearer.allow.unverified.issuer": Boolean = Some("false"), Any, Low, ReadOnly,
-        "Accept a token without checking its issuer";
     "sasl.oauthbearer.assertion.algorithm": String = Some("RS256"),
         OneOfAnyCase(&["ES256", "RS256"]), Medium, ReadOnly,
         "Algorithm that signs the client's assertion";
@@ -38,33 +33,13 @@ definitions! {
         "Client id for the client-credentials grant";
     "sasl.oauthbearer.client.credentials.client.secret": Password = None, Any, Medium, ReadOnly,
         "Client secret for the client-credentials grant";
-    "sasl.oauthbearer.clock.skew.seconds": Int = Some("30"), Any, Low, ReadOnly,
-        "Allowed clock skew in seconds when validating a token";
-    "sasl.oauthbearer.expected.audience": List = Some(""),
-        List { may_be_empty: true }, High, ReadOnly,
-        "Expected audiences; a token must match one of them";
-    "sasl.oauthbearer.expected.issuer": String = None, Any, High, ReadOnly,
-        "Expected issuer of a token";
-    "sasl.oauthbearer.jwks.endpoint.refresh.ms": Long = Some("3600000"), Any, Low, ReadOnly,
-        "Interval between refreshes of the provider's keys (JWKS)";
-    "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms": Long = Some("10000"), Any, Low, ReadOnly,
-        "Maximum backoff between attempts to fetch the provider's keys (JWKS)";
-    "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms": Long = Some("100"), Any, Low, ReadOnly,
-        "Initial backoff between attempts to fetch the provider's keys (JWKS)";
-    "sasl.oauthbearer.jwks.endpoint.url": String = None, Any, Medium, ReadOnly,
-        "URL of the provider's keys (JWKS)";
     "sasl.oauthbearer.jwt.retriever.class": Class = Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever"),
         Any, Medium, ReadOnly,
         "Class that fetches tokens";
-    "sasl.oauthbearer.jwt.validator.class": Class = Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator"),
-        Any, Medium, ReadOnly,
-        "Class that validates tokens";
     "sasl.oauthbearer.scope": String = None, Any, Medium, ReadOnly,
         "Scope to request for a token";
     "sasl.oauthbearer.scope.claim.name": String = Some("scope"), Any, Low, ReadOnly,
         "Name of the scope claim";
-    "sasl.oauthbearer.sub.claim.name": String = Some("sub"), Any, Low, ReadOnly,
-        "Name of the subject claim";
     "sasl.oauthbearer.token.endpoint.url": String = None, Any, Medium, ReadOnly,
         "URL of the token endpoint";
 }

@@ -1,8 +1,6 @@
 //! Broker keys of tiered storage.
 
 use crate::config::definition::definitions;
-use crate::config::validator::Validator::{Any, Fraction, NonEmpty};
-use crate::config::validator::at_least;
 
 definitions! {
     REMOTE:
@@ -17,23 +15,12 @@ definitions! {
          log.local.retention.bytes";
     "log.remote.copy.lag.ms": Long = Some("0"), at_least(-1), Medium, ClusterWide,
         "Age at which a segment may be copied to remote storage; -1 uses log.local.retention.ms";
-    "remote.fetch.max.wait.ms": Int = Some("500"), at_least(1), Medium, ClusterWide,
-        "Maximum time a fetch waits for remote storage";
-    "remote.list.offsets.request.timeout.ms": Long = Some("30000"),
-        at_least(1), Medium, ClusterWide,
-        "Maximum time a ListOffsets request waits for remote storage";
     "remote.log.index.file.cache.total.size.bytes": Long = Some("1073741824"),
         at_least(1), Low, ClusterWide,
         "Size of the disk cache for indexes fetched from remote storage";
     internal "remote.log.index.file.cache.ttl.ms": Long = Some("900000"),
         at_least(-1), Low, ReadOnly,
         "Time an unused index from remote storage stays cached";
-    "remote.log.manager.copier.thread.pool.size": Int = Some("10"),
-        at_least(1), Medium, ClusterWide,
-        "Maximum number of concurrent uploads to remote storage";
-    "remote.log.manager.copy.max.bytes.per.second": Long = Some("9223372036854775807"),
-        at_least(1), Medium, ClusterWide,
-        "Rate limit for copying to remote storage, in bytes per second";
     "remote.log.manager.copy.quota.window.num": Int = Some("11"), at_least(1), Medium, ReadOnly,
         "Number of samples retained for the remote copy quota";
     "remote.log.manager.copy.quota.window.size.seconds": Int = Some("1"),
@@ -42,9 +29,6 @@ definitions! {
     "remote.log.manager.expiration.thread.pool.size": Int = Some("10"),
         at_least(1), Medium, ClusterWide,
         "Threads that delete expired segments from remote storage";
-    "remote.log.manager.fetch.max.bytes.per.second": Long = Some("9223372036854775807"),
-        at_least(1), Medium, ClusterWide,
-        "Rate limit for fetching from remote storage, in bytes per second";
     "remote.log.manager.fetch.quota.window.num": Int = Some("11"), at_least(1), Medium, ReadOnly,
         "Number of samples retained for the remote fetch quota";
     "remote.log.manager.fetch.quota.window.size.seconds": Int = Some("1"),
@@ -53,8 +37,6 @@ definitions! {
     "remote.log.manager.follower.thread.pool.size": Int = Some("2"),
         at_least(1), Medium, ClusterWide,
         "Threads that build a follower's state from remote storage";
-    "remote.log.manager.task.interval.ms": Long = Some("30000"), at_least(1), Low, ReadOnly,
-        "Maximum time between checks of a tiered partition's uploads and retention";
     internal "remote.log.manager.task.retry.backoff.max.ms": Long = Some("30000"),
         at_least(1), Low, ReadOnly,
         "Maximum backoff before retrying a remote storage task";
@@ -78,10 +60,6 @@ definitions! {
         "Prefix of the properties passed to the remote log metadata manager";
     "remote.log.metadata.manager.listener.name": String = None, NonEmpty, Medium, ReadOnly,
         "Listener that the remote log metadata manager connects to";
-    "remote.log.reader.max.pending.tasks": Int = Some("100"), at_least(1), Medium, ReadOnly,
-        "Maximum number of queued reads from remote storage";
-    "remote.log.reader.threads": Int = Some("10"), at_least(1), Medium, ClusterWide,
-        "Maximum number of concurrent downloads from remote storage";
     "remote.log.storage.manager.class.name": String = None, NonEmpty, Medium, ReadOnly,
         "Class of the remote storage manager";
     "remote.log.storage.manager.class.path": String = None, Any, Medium, ReadOnly,

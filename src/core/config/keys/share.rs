@@ -1,16 +1,9 @@
 //! Broker keys of share groups and their coordinator.
 
 use crate::config::definition::definitions;
-use crate::config::validator::Validator::{Any, Between, List};
-use crate::config::validator::at_least;
 
 definitions! {
     SHARE:
-    "errors.deadletterqueue.auto.create.topics.enable": Boolean = Some("false"),
-        Any, Medium, ClusterWide,
-        "Create a share group's dead-letter topic automatically";
-    "errors.deadletterqueue.topic.name.prefix": String = Some("dlq."), Any, Medium, ClusterWide,
-        "Prefix that the name of a dead-letter topic must have";
     "group.share.assignment.interval.ms": Int = Some("1000"), at_least(0), Medium, ClusterWide,
         "Minimum interval between assignment updates for a share group";
     "group.share.assignors": List = Some("simple"), List { may_be_empty: false }, Medium, ReadOnly,
@@ -19,9 +12,6 @@ definitions! {
         "Maximum number of delivery attempts for a record in a share group";
     "group.share.heartbeat.interval.ms": Int = Some("5000"), at_least(1), Medium, ReadOnly,
         "Heartbeat interval given to share group members";
-    internal "group.share.initialize.retry.interval.ms": Int = Some("30000"),
-        at_least(1), Low, ReadOnly,
-        "Backoff before retrying the initialization of a share partition's state";
     "group.share.max.assignment.interval.ms": Int = Some("15000"), at_least(0), Medium, ReadOnly,
         "Maximum share.assignment.interval.ms that a group may set";
     "group.share.max.delivery.count.limit": Int = Some("10"), Between(5, 25), Medium, ReadOnly,
@@ -36,10 +26,6 @@ definitions! {
         "Maximum share.record.lock.duration.ms that a group may set";
     "group.share.max.session.timeout.ms": Int = Some("60000"), at_least(1), Medium, ReadOnly,
         "Maximum share.session.timeout.ms that a group may set";
-    "group.share.max.share.sessions": Int = Some("2000"), at_least(1), Medium, ReadOnly,
-        "Maximum number of share sessions per broker";
-    "group.share.max.size": Int = Some("200"), Between(1, 1000), Medium, ReadOnly,
-        "Maximum number of members in a share group";
     "group.share.min.assignment.interval.ms": Int = Some("0"), at_least(0), Medium, ReadOnly,
         "Minimum share.assignment.interval.ms that a group may set";
     "group.share.min.delivery.count.limit": Int = Some("2"), Between(2, 5), Medium, ReadOnly,
@@ -70,33 +56,10 @@ definitions! {
     "share.coordinator.cached.buffer.max.bytes": Int = Some("1048588"),
         at_least(524_288), Medium, ClusterWide,
         "Maximum size of the append buffer that the share coordinator retains for reuse";
-    internal "share.coordinator.cold.partition.snapshot.interval.ms": Int = Some("300000"),
-        at_least(1), Low, ReadOnly,
-        "Time after which an idle share partition is written as a snapshot";
-    "share.coordinator.load.buffer.size": Int = Some("5242880"), at_least(1), High, ReadOnly,
-        "Batch size in bytes for loading share state";
-    "share.coordinator.snapshot.update.records.per.snapshot": Int = Some("500"),
-        Between(0, 500), Medium, ReadOnly,
-        "Number of share partition updates between snapshots";
     "share.coordinator.state.topic.compression.codec": Int = Some("0"), Any, High, ReadOnly,
         "Compression codec id of the share state topic";
-    "share.coordinator.state.topic.min.isr": Short = Some("2"), at_least(1), High, ReadOnly,
-        "min.insync.replicas of the share state topic";
-    "share.coordinator.state.topic.num.partitions": Int = Some("50"), at_least(1), High, ReadOnly,
-        "Number of partitions of the share state topic; cannot change after the topic is created";
-    internal "share.coordinator.state.topic.prune.interval.ms": Int = Some("300000"),
-        at_least(1), Low, ReadOnly,
-        "Interval between prunings of the share state topic";
-    "share.coordinator.state.topic.replication.factor": Short = Some("3"),
-        at_least(1), High, ReadOnly,
-        "Replication factor of the share state topic";
-    "share.coordinator.state.topic.segment.bytes": Int = Some("104857600"),
-        at_least(1), High, ReadOnly,
-        "Segment size of the share state topic";
     "share.coordinator.threads": Int = Some("1"), at_least(1), Medium, ReadOnly,
         "Threads of the share coordinator";
-    "share.coordinator.write.timeout.ms": Int = Some("5000"), at_least(1), High, ReadOnly,
-        "Maximum time a share coordinator write waits for replication";
     "share.fetch.purgatory.purge.interval.requests": Int = Some("1000"), Any, Medium, ReadOnly,
         "Purge interval of the share fetch purgatory, in requests";
 }

@@ -15,7 +15,7 @@ use crate::{
         jaas_file::{PLAIN_MODULE, PROPERTY},
         jvm::{SystemProperties, SystemProperty},
         properties,
-        subsystems::authentication::SCRAM_USERS,
+        subsystems::{authentication::SCRAM_USERS, sasl::MECHANISMS},
     },
     security::{jaas::format_entry, scram::ScramHash},
 };
@@ -64,7 +64,6 @@ const ALIASES: [(&str, &str); 5] = [
     ("KAFKA_SEGMENT_BYTES", "KAFKA_CFG_LOG_SEGMENT_BYTES"),
 ];
 
-const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const DEFAULT: Origin = Origin::Derived("the defaults of Bitnami's image");
 
 /// Whether this module reads the variable.

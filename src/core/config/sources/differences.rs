@@ -9,11 +9,10 @@ use crate::{
         HttpListener, Listener, SecurityProtocol,
         jaas_file::KEY as JAAS,
         keys::{listener_of, unprefixed},
+        subsystems::tls::MAPPING_RULES,
     },
     security::jaas::JaasEntry,
 };
-
-const RULES: &str = "ssl.principal.mapping.rules";
 
 pub(super) fn apply(draft: &mut Draft) {
     for (key, origin) in draft.origins.clone() {
@@ -22,7 +21,9 @@ pub(super) fn apply(draft: &mut Draft) {
         }
         match unprefixed(&key) {
             JAAS if draft.is_from_kafka(&origin) => close_plain(draft, &key, &origin),
-            RULES if draft.settings[&key].trim().is_empty() => check_no_rules(draft, &key, &origin),
+            MAPPING_RULES if draft.settings[&key].trim().is_empty() => {
+                check_no_rules(draft, &key, &origin)
+            }
             _ => {}
         }
     }
@@ -67,7 +68,7 @@ fn check_no_rules(draft: &mut Draft, key: &str, origin: &Origin) {
         let tls = draft.layers().listener_tls_properties(listener).unwrap_or_default();
         listener.protocol == SecurityProtocol::Ssl
             && listener.uses_tls_key(key)
-            && tls.get(RULES).is_none()
+            && tls.get(MAPPING_RULES).is_none()
             && !protection::is_off(tls.get(protection::CLIENT_AUTH).unwrap_or_default())
     };
     if draft.is_from_kafka(origin) && draft.listeners().iter().any(uses_key) {

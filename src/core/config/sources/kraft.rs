@@ -11,19 +11,31 @@ use crate::{
     base::host_port,
     config::{
         HttpListener, Listener, ListenerSet, ProcessRoles,
-        listener::split_address,
-        subsystems::formation::{SECRET, VOTERS as BOOTSTRAP_VOTERS},
+        definition::definitions,
+        listener::{ADVERTISED, split_address},
+        subsystems::{
+            formation::{SECRET, VOTERS as BOOTSTRAP_VOTERS},
+            node::FileSettings,
+            peers::{TLS_CA, TLS_CERT},
+        },
     },
 };
 
-pub(super) const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";
-pub(super) const VOTERS: &str = "controller.quorum.voters";
+definitions! {
+    DEFINITIONS:
+    "controller.quorum.bootstrap.servers" as BOOTSTRAP_SERVERS: List =
+        Some(""), Any, High, ReadOnly,
+        "Addresses used to discover the metadata quorum",
+        differs "the default of ottla.seeds; no effect in a TOML file";
+    "controller.quorum.voters" as VOTERS: List = Some(""), Any, High, ReadOnly,
+        "Voters of the metadata quorum, as ID@HOST:PORT,…",
+        differs "the default of ottla.seeds and ottla.bootstrap.voters; no effect in a TOML file";
+}
 
-const ADVERTISED: &str = "advertised.listeners";
 /// The default `ottla.http.listener` of a controller-only node that shares its machine with a broker.
 const SECOND_OPERATOR_LISTENER: &str = "127.0.0.1:9645";
-const SEEDS: &str = "ottla.seeds";
-const CREDENTIALS: [&str; 3] = [SECRET, "ottla.cluster.tls.ca", "ottla.cluster.tls.cert"];
+const SEEDS: &str = FileSettings::NAMES.seeds;
+const CREDENTIALS: [&str; 3] = [SECRET, TLS_CA, TLS_CERT];
 
 /// An entry of [`VOTERS`], or without an id one of [`BOOTSTRAP_SERVERS`].
 struct Peer {
@@ -80,7 +92,7 @@ pub(super) fn translate(draft: &mut Draft) {
         return;
     }
     let layers = draft.layers();
-    let id = layers.find("node.id").value.and_then(|value| value.as_integer());
+    let id = layers.find(FileSettings::NAMES.node_id).value.and_then(|value| value.as_integer());
     // The caller reports a missing id and invalid listeners.
     let (Some(Ok(id)), Ok(set)) = (id.map(u32::try_from), ListenerSet::parse(layers)) else {
         return;

@@ -5,13 +5,13 @@ use std::{fs, path::Path};
 use rustix::process::{Resource, getrlimit};
 
 use super::{Draft, Origin};
-use crate::config::Value;
+use crate::config::{BrokerConfig, BudgetConfig, Value};
 
 const MIB: i64 = 1 << 20;
 /// No bound is lowered below this.
 const FLOOR: i64 = 8 * MIB;
 
-const LIMIT: &str = "ottla.memory.limit.bytes";
+const LIMIT: &str = BudgetConfig::NAMES.memory_limit_bytes;
 
 /// The lowest of the process's resource limits, its cgroup's limit and the machine's memory, in bytes.
 pub(super) fn process_limit() -> Option<u64> {
@@ -66,18 +66,18 @@ pub(super) fn apply_limit(draft: &mut Draft, detected: Option<u64>) {
 /// Gives an eighth of `limit` to in-flight requests, but at least the size of the largest one, and a
 /// sixteenth to the cleaner. The defaults fit from 2 GiB.
 fn lower_defaults(draft: &mut Draft, limit: i64) {
-    const LARGEST_REQUEST: &str = "socket.request.max.bytes";
-    const ALL_REQUESTS: &str = "queued.max.request.bytes";
+    const LARGEST_REQUEST: &str = BrokerConfig::NAMES.socket_request_max_bytes;
+    const ALL_REQUESTS: &str = BrokerConfig::NAMES.queued_max_request_bytes;
     // Clients depend on the size of the largest request. It is lowered only if the operator has set
     // a total that cannot hold it, a configuration that release 0.2.0 accepts.
     if (1..number(draft, LARGEST_REQUEST)).contains(&number(draft, ALL_REQUESTS)) {
-        let least = number(draft, "message.max.bytes").saturating_mul(2);
+        let least = number(draft, BrokerConfig::NAMES.message_max_bytes).saturating_mul(2);
         lower(draft, LARGEST_REQUEST, least.max(limit / 8));
     }
     let least = number(draft, LARGEST_REQUEST);
     lower(draft, ALL_REQUESTS, least.max(limit / 8));
-    let least = number(draft, "log.cleaner.threads").saturating_mul(MIB);
-    lower(draft, "log.cleaner.dedupe.buffer.size", least.max(limit / 16));
+    let least = number(draft, BrokerConfig::NAMES.log_cleaner_threads).saturating_mul(MIB);
+    lower(draft, BrokerConfig::NAMES.log_cleaner_dedupe_buffer_size_bytes, least.max(limit / 16));
 }
 
 fn lower(draft: &mut Draft, key: &str, bytes: i64) {

@@ -14,11 +14,11 @@ mod empty;
 mod error;
 mod file;
 mod jaas;
-mod kraft;
+pub(super) mod kraft;
 mod leftovers;
 mod memory;
 mod protection;
-mod secrets;
+pub(super) mod secrets;
 mod strays;
 #[cfg(test)]
 mod tests;

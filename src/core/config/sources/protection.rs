@@ -9,13 +9,12 @@ use super::{
     Draft, Origin, Reason, SettingError,
     unknown::{self, has_word, intended_key},
 };
+pub(super) use crate::config::subsystems::tls::CLIENT_AUTH;
 use crate::config::{
     HttpListener, Listener, ListenerSet, Scope, definition,
     jvm::SystemProperties,
     keys::{listener_of, unprefixed},
 };
-
-pub(super) const CLIENT_AUTH: &str = "ssl.client.auth";
 
 /// A key with one of these words is about security.
 const WORDS: &str = "acl acls auth authentication authorization authorizer encryption fips jaas \

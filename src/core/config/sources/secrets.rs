@@ -18,12 +18,20 @@ use super::{
 use crate::{
     base::{java_regex, text::decode_file},
     config::{
-        ClusterSecrets, properties,
+        ClusterSecrets,
+        definition::definitions,
+        properties,
         subsystems::{remote::is_access_key, tls::is_tls_key},
     },
 };
 
-pub(super) const PROVIDERS: &str = "config.providers";
+definitions! {
+    DEFINITIONS:
+    "config.providers" as PROVIDERS: List = Some(""), List { may_be_empty: true }, Low, ClusterWide,
+        "Names of config providers, which resolve values from external sources",
+        differs "only Kafka's file, directory and environment providers, and only at startup";
+}
+
 pub(super) const FILE_SUFFIX: &str = ".file";
 
 const CLASS: &str = ".class";

@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{
     config::{
-        ProblemReason, Scope, definition, jaas_file, jvm, jvm_stores, node::unknown_key,
-        properties, subsystems::formation,
+        ProblemReason, Scope, definition, jaas_file, jvm, jvm_stores, listener::ADVERTISED,
+        node::unknown_key, properties, subsystems::formation,
     },
     security::Mechanism,
 };
@@ -225,7 +225,6 @@ pub(super) fn unescape_credentials(
 
 /// As in the image, a node with only advertised addresses listens on their ports.
 pub(super) fn default_listeners(draft: &mut Draft) {
-    const ADVERTISED: &str = "advertised.listeners";
     if !matches!(draft.origins.get(ADVERTISED), Some(Origin::Variable(_))) {
         return;
     }

@@ -11,7 +11,7 @@ use crate::{
     security::{Principal, PrincipalError},
 };
 
-pub(in crate::config) const EXCLUDED_PRINCIPALS: &str = "ottla.audit.excluded.principals";
+pub(in crate::config) const EXCLUDED_PRINCIPALS: &str = AuditConfig::NAMES.excluded_principals;
 
 text_enum! {
     /// Where audit events are written.
@@ -27,20 +27,28 @@ text_enum! {
 
 config_struct! {
     /// The `ottla.audit.*` settings.
-    AuditConfig from BrokerLayers<'_> {
-        /// If unset, the log on a secured node and none on any other.
-        destination: Option<AuditDestination> = "ottla.audit.destination",
-        /// The names of the recorded kinds of events.
-        kinds: Vec<String> = "ottla.audit.kinds",
-        /// Principals whose events are not recorded, separated by semicolons.
-        excluded_principals: String = "ottla.audit.excluded.principals",
-        /// The rate limit for applied changes, if they have one.
-        max_changes_per_second: Option<i32> = "ottla.audit.max.changes.per.second",
-        /// The rate limit for each other class of events.
-        max_events_per_second: i32 = "ottla.audit.max.events.per.second",
-        /// The target replication factor of the audit topic.
-        topic_replication_factor: i16 = "ottla.audit.topic.replication.factor",
-    }
+    AuditConfig from BrokerLayers<'_>:
+    "ottla.audit.destination" as destination: Option<AuditDestination> =
+        None, OneOf(AuditDestination::TEXTS), Medium, ReadOnly,
+        "Where audit events are written; defaults to log if a listener is secured or an authorizer \
+         is set, and to none otherwise";
+    "ottla.audit.kinds" as kinds: Vec<String> =
+        Some("login,denial,change,masked"),
+        ListOf { allowed: &["login", "denial", "change", "masked"], may_be_empty: false },
+        Low, ReadOnly,
+        "Kinds of audit events that are recorded";
+    "ottla.audit.excluded.principals" as excluded_principals: String = Some(""), Any, Low, ReadOnly,
+        "Principals whose audit events are not recorded, separated by semicolons";
+    "ottla.audit.max.changes.per.second" as max_changes_per_second: Option<i32> =
+        None, at_least(1), Low, ReadOnly,
+        "Rate limit per node for the audit events of applied changes; unlimited if unset";
+    "ottla.audit.max.events.per.second" as max_events_per_second: i32 =
+        Some("100"), at_least(1), Low, ReadOnly,
+        "Rate limit per node for the audit events of each of successful logins, failed logins, \
+         denials and failed changes";
+    "ottla.audit.topic.replication.factor" as topic_replication_factor: i16 =
+        Some("3"), at_least(1), Low, ReadOnly,
+        "Target replication factor of the audit topic";
 }
 
 impl AuditConfig {

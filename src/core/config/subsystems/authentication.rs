@@ -4,16 +4,26 @@ use std::{collections::BTreeMap, fs::File, io, io::Read as _, time::Duration};
 
 use crate::{
     base::text,
-    config::{BrokerLayers, NodeConfig, SecurityProtocol, Value},
+    config::{BrokerLayers, NodeConfig, SecurityProtocol, Value, definition::definitions},
     security::{Mechanism, Properties, Secret, scram::ScramHash},
 };
 
-pub(in crate::config) const SCRAM_USERS: &str = "ottla.bootstrap.scram.users";
-pub(in crate::config) const SUPERUSER_NAME: &str = "ottla.bootstrap.superuser.name";
-pub(in crate::config) const SUPERUSER_PASSWORD_FILE: &str =
-    "ottla.bootstrap.superuser.password.file";
-pub(in crate::config) const LOGIN_TIMEOUT: &str = "ottla.authentication.timeout.ms";
-pub(in crate::config) const FAILED_LOGIN_DELAY: &str = "connection.failed.authentication.delay.ms";
+definitions! {
+    DEFINITIONS:
+    "ottla.bootstrap.scram.users" as SCRAM_USERS: Password = None, Any, Medium, ReadOnly,
+        "SCRAM users that the cluster creates once, as NAME=PASSWORD,…; they get no rights";
+    "ottla.bootstrap.superuser.name" as SUPERUSER_NAME: String = None, Any, High, ReadOnly,
+        "Name of the SCRAM user that a new cluster starts with; it counts as one of super.users";
+    "ottla.bootstrap.superuser.password.file" as SUPERUSER_PASSWORD_FILE: String =
+        None, Any, High, ReadOnly,
+        "File with the first password of ottla.bootstrap.superuser.name";
+    "ottla.authentication.timeout.ms" as LOGIN_TIMEOUT: Int =
+        Some("30000"), at_least(1), Low, ReadOnly,
+        "Time that a client has to complete its TLS handshake, and then its SASL login";
+    "connection.failed.authentication.delay.ms" as FAILED_LOGIN_DELAY: Int =
+        Some("100"), at_least(0), Low, ReadOnly,
+        "Time a connection stays open after it failed to authenticate";
+}
 
 const PASSWORD_MAX_BYTES: u64 = 1 << 10;
 const SCRAM_USERS_MAX: usize = 1_000;

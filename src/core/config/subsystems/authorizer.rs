@@ -1,16 +1,22 @@
 //! The keys that enable and tune the authorizer.
 
 use crate::{
-    config::{NodeConfig, Violation},
+    config::{NodeConfig, Violation, definition::definitions},
     security::{Principal, PrincipalError, acl::Authorizer},
 };
 
-pub(in crate::config) const CLASS: &str = "authorizer.class.name";
-pub(in crate::config) const SUPER_USERS: &str = "super.users";
-pub(in crate::config) const ALLOW_IF_NO_ACL: &str = "allow.everyone.if.no.acl.found";
-
-/// The keys that this module reads.
-pub(in crate::config) const KEYS: [&str; 3] = [CLASS, SUPER_USERS, ALLOW_IF_NO_ACL];
+definitions! {
+    DEFINITIONS:
+    "authorizer.class.name" as CLASS: String = Some(""), Any, Low, ReadOnly,
+        "Authorizer class, or none to allow all operations; empty allows them too, but stops the \
+         start in a secured cluster";
+    internal "super.users" as SUPER_USERS: String = Some(""), Any, Medium, ReadOnly,
+        "Principals that the authorizer allows every operation, as User:NAME;…";
+    internal "allow.everyone.if.no.acl.found" as ALLOW_IF_NO_ACL: Boolean =
+        Some("false"), Any, Low, ReadOnly,
+        "Let the authorizer allow access to resources that have no ACLs, if every broker with an \
+         authorizer does";
+}
 
 /// The only authorizer that Ottla implements.
 pub(in crate::config) const STANDARD_AUTHORIZER: &str =

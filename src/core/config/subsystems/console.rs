@@ -12,8 +12,8 @@ use axum::http::Uri;
 use super::http::is_enabled;
 use crate::{
     config::{
-        HttpListener, Layer, NodeConfig, Value, Violation, host_name::canonical_host_name,
-        listener::split_address,
+        HttpListener, Layer, NodeConfig, Value, Violation, definition::definitions,
+        host_name::canonical_host_name, listener::split_address,
     },
     security::{Properties, Secret},
     service::{ConsoleSettings, OidcSettings, UpstreamSettings},
@@ -21,24 +21,62 @@ use crate::{
 };
 
 const PREFIX: &str = "ottla.console.";
-const ENABLED: &str = "ottla.console.enabled";
-const ALLOWED_HOSTS: &str = "ottla.console.allowed.hosts";
-const IDLE_TIMEOUT: &str = "ottla.console.session.idle.timeout.ms";
-const LIFETIME: &str = "ottla.console.session.lifetime.ms";
-const ISSUER: &str = "ottla.console.oidc.issuer";
-const CLIENT_ID: &str = "ottla.console.oidc.client.id";
-const CLIENT_SECRET: &str = "ottla.console.oidc.client.secret";
-const SCOPE: &str = "ottla.console.oidc.scope";
-const CA_FILE: &str = "ottla.console.oidc.ca.file";
-const KEY_STORE: &str = "ottla.console.client.keystore.file";
-const CONNECT_URLS: &str = "ottla.console.connect.urls";
-const CONNECT_CA_FILE: &str = "ottla.console.connect.ca.file";
-const SQL_URLS: &str = "ottla.console.sql.urls";
-const SQL_CA_FILE: &str = "ottla.console.sql.ca.file";
-const REGISTRY_URLS: &str = "ottla.console.registry.urls";
-const REGISTRY_CA_FILE: &str = "ottla.console.registry.ca.file";
-const REGISTRY_USERNAME: &str = "ottla.console.registry.username";
-const REGISTRY_PASSWORD: &str = "ottla.console.registry.password";
+
+definitions! {
+    DEFINITIONS:
+    "ottla.console.enabled" as ENABLED: String =
+        Some("auto"), OneOf(&["auto", "true", "false"]), High, ReadOnly,
+        "Serve the web console on ottla.http.listener; auto enables it if that address is \
+         loopback or the node has a secured listener";
+    "ottla.console.allowed.hosts" as ALLOWED_HOSTS: List = Some(""), Any, Medium, ReadOnly,
+        "Host names under which the console, and HTTP listeners on loopback, may be used, in \
+         addition to the names of this node; * allows all";
+    "ottla.console.session.idle.timeout.ms" as IDLE_TIMEOUT: Int =
+        Some("1800000"), at_least(1000), Low, ReadOnly,
+        "Time without user input after which a console session expires";
+    "ottla.console.session.lifetime.ms" as LIFETIME: Int =
+        Some("43200000"), at_least(1000), Low, ReadOnly,
+        "Time after login at which a console session expires";
+    "ottla.console.oidc.issuer" as ISSUER: String = None, Any, Medium, ReadOnly,
+        "Issuer URL of the OpenID Connect provider at which users of the console can log in";
+    "ottla.console.oidc.client.id" as CLIENT_ID: String = None, Any, Medium, ReadOnly,
+        "Client ID of the console at its OpenID Connect provider";
+    "ottla.console.oidc.client.secret" as CLIENT_SECRET: Password = None, Any, Medium, ReadOnly,
+        "Client secret of the console at its OpenID Connect provider; unset for a public client";
+    "ottla.console.oidc.scope" as SCOPE: String = Some("openid"), Any, Low, ReadOnly,
+        "Scopes that the console requests from its OpenID Connect provider, separated by spaces";
+    "ottla.console.oidc.ca.file" as CA_FILE: String = None, Any, Low, ReadOnly,
+        "PEM file with the CA certificates of the console's OpenID Connect provider; defaults to \
+         those of the system";
+    "ottla.console.client.keystore.file" as KEY_STORE: String = None, Any, Low, ReadOnly,
+        "PEM file with the key and client certificate that the console presents to Connect workers \
+         and SQL servers, for users with a certificate; defaults to those of ottla.http.listener";
+    "ottla.console.connect.urls" as CONNECT_URLS: List = Some(""), Any, Medium, ReadOnly,
+        "REST URLs of the workers of one Connect cluster, which the console tries in order";
+    "ottla.console.connect.ca.file" as CONNECT_CA_FILE: String = None, Any, Low, ReadOnly,
+        "PEM file with the CA certificates of the Connect workers; defaults to those of the system";
+    "ottla.console.sql.urls" as SQL_URLS: List = Some(""), Any, Medium, ReadOnly,
+        "REST URLs of the servers of one SQL service, which the console tries in order";
+    "ottla.console.sql.ca.file" as SQL_CA_FILE: String = None, Any, Low, ReadOnly,
+        "PEM file with the CA certificates of the SQL servers; defaults to those of the system";
+    "ottla.console.registry.urls" as REGISTRY_URLS: List = Some(""), Any, Medium, ReadOnly,
+        "URLs of the servers of an external Schema Registry, with which the console decodes and \
+         encodes records instead of this node's registry";
+    "ottla.console.registry.ca.file" as REGISTRY_CA_FILE: String = None, Any, Low, ReadOnly,
+        "PEM file with the CA certificates of the console's external Schema Registry; defaults to \
+         those of the system";
+    "ottla.console.registry.username" as REGISTRY_USERNAME: String = None, Any, Medium, ReadOnly,
+        "User name or API key of the console at its external Schema Registry";
+    "ottla.console.registry.password" as REGISTRY_PASSWORD: Password = None, Any, Medium, ReadOnly,
+        "Password or API secret of the console at its external Schema Registry";
+}
+
+definitions! {
+    TOPIC_DEFINITIONS:
+    "ottla.masking.visible.fields": List = Some(""), List { may_be_empty: true }, Medium, ClusterWide,
+        "Fields that the console shows to a user with only the masked right, such as \
+         key,value.items[*].id,header.trace; it hides all others";
+}
 
 const OIDC_KEYS: [&str; 5] = [ISSUER, CLIENT_ID, CLIENT_SECRET, SCOPE, CA_FILE];
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
@@ -177,11 +215,6 @@ fn is_upstream_url(text: &str) -> bool {
     !text.contains(['@', '?', '#']) && text.parse().is_ok_and(is_http)
 }
 
-/// Whether `name` is one of the console's keys.
-pub(in crate::config) fn is_console_key(name: &str) -> bool {
-    name.starts_with(PREFIX)
-}
-
 /// Whether `name` is a key of the console that has no effect, because the file disables the console.
 pub(in crate::config) fn is_unused(file: &dyn Layer, name: &str) -> bool {
     let is = |key, expected: &str| file.value(key).is_some_and(|text| text.trim() == expected);
@@ -190,7 +223,7 @@ pub(in crate::config) fn is_unused(file: &dyn Layer, name: &str) -> bool {
     match name {
         ENABLED => has_no_listener && !is_disabled,
         ALLOWED_HOSTS => false,
-        _ => is_console_key(name) && (is_disabled || has_no_listener),
+        _ => name.starts_with(PREFIX) && (is_disabled || has_no_listener),
     }
 }
 

@@ -4,12 +4,24 @@ use std::collections::BTreeSet;
 
 use crate::{
     base::NodeId,
-    config::{ClusterSecrets, NodeConfig, Value, Violation},
+    config::{ClusterSecrets, NodeConfig, Value, Violation, definition::definitions},
 };
 
-pub(in crate::config) const SECRET: &str = "ottla.cluster.secret";
-pub(in crate::config) const TOPICS: &str = "ottla.create.topics";
-pub(in crate::config) const VOTERS: &str = "ottla.bootstrap.voters";
+definitions! {
+    DEFINITIONS:
+    "ottla.cluster.secret" as SECRET: Password = None, ClusterSecret, High, ReadOnly,
+        "Shared secret from which nodes issue their own certificates, in place of \
+         ottla.cluster.tls.*; list the old and the new one during a rotation";
+    "ottla.create.topics" as TOPICS: String = None, Any, Medium, ReadOnly,
+        "Topics that the node creates at startup unless they exist, as \
+         NAME:PARTITIONS:REPLICAS:KEY=VALUE,…; only the name is required";
+    "ottla.bootstrap.voters" as VOTERS: List = Some(""), NodeIds, High, ReadOnly,
+        "Node ids of the initial voters; the cluster bootstraps automatically once all of them \
+         report that they are unused";
+    "ottla.migration.absent.nodes" as ABSENT_NODES: List = Some(""), NodeIds, Low, ReadOnly,
+        "Ids of the stopped nodes for which the migration of data below ottla.metadata.version 6 \
+         does not wait; set it on one node";
+}
 
 /// Parses an element of a list of node IDs.
 pub(in crate::config) fn node_id(text: &str) -> Option<NodeId> {
@@ -33,7 +45,7 @@ impl NodeConfig {
     /// `ottla.migration.absent.nodes`.
     #[must_use]
     pub fn migration_absent_nodes(&self) -> BTreeSet<NodeId> {
-        self.node_ids("ottla.migration.absent.nodes")
+        self.node_ids(ABSENT_NODES)
     }
 
     fn node_ids(&self, key: &str) -> BTreeSet<NodeId> {

@@ -2,14 +2,38 @@
 //! listeners are bound before the metadata is read.
 
 use crate::{
-    config::{Layer, Listener, NodeConfig, SecurityProtocol, keys::listener_of},
+    config::{
+        Layer, Listener, NodeConfig, SecurityProtocol, definition::definitions, keys::listener_of,
+    },
     security::Properties,
 };
 
 /// The operator endpoint's name in `listener.name.NAME.` prefixes, metrics and audit events.
 pub const HTTP_LISTENER: &str = "OTTLA_HTTP";
 
-pub(in crate::config) const ANONYMOUS_METRICS: &str = "ottla.http.metrics.anonymous";
+definitions! {
+    DEFINITIONS:
+    "ottla.http.metrics.anonymous" as ANONYMOUS_METRICS: Boolean =
+        Some("false"), Any, Medium, ReadOnly,
+        "Serve /metrics without credentials or ACLs on a secured node";
+    "ottla.http.listener" as OPERATOR_ADDRESS: String = Some("127.0.0.1:9644"), Any, High, ReadOnly,
+        "Listen address for health, readiness and metrics, as HOST:PORT; empty disables it";
+    "ottla.http.tls.enable" as OPERATOR_TLS: Boolean = Some("false"), Any, High, ReadOnly,
+        "Serve HTTPS on ottla.http.listener, with the file's ssl.* keys; the prefix \
+         listener.name.ottla_http. overrides them";
+    "ottla.registry.enabled" as REGISTRY_ENABLED: Boolean = Some("false"), Any, High, ReadOnly,
+        "Run the Schema Registry and the HTTP API for records on this node";
+    "ottla.registry.listener" as REGISTRY_ADDRESS: String =
+        Some("127.0.0.1:8081"), Any, High, ReadOnly,
+        "Listen address of the Schema Registry, as HOST:PORT";
+    "ottla.registry.protobuf.count.map.entries" as COUNT_MAP_ENTRIES: Boolean =
+        Some("false"), Any, Low, ReadOnly,
+        "Count each map field as a nested message in Protobuf message indexes, as Ottla 0.2.0 \
+         did; set it alike on all nodes";
+    "ottla.registry.tls.enable" as REGISTRY_TLS: Boolean = Some("false"), Any, High, ReadOnly,
+        "Serve HTTPS on ottla.registry.listener, with the file's ssl.* keys; the prefix \
+         listener.name.ottla_registry. overrides them";
+}
 
 /// The name and the keys of an HTTP listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,16 +45,10 @@ pub struct HttpListener {
 }
 
 impl HttpListener {
-    pub const OPERATOR: Self = Self {
-        name: HTTP_LISTENER,
-        address_key: "ottla.http.listener",
-        tls_key: "ottla.http.tls.enable",
-    };
-    pub const REGISTRY: Self = Self {
-        name: "OTTLA_REGISTRY",
-        address_key: "ottla.registry.listener",
-        tls_key: "ottla.registry.tls.enable",
-    };
+    pub const OPERATOR: Self =
+        Self { name: HTTP_LISTENER, address_key: OPERATOR_ADDRESS, tls_key: OPERATOR_TLS };
+    pub const REGISTRY: Self =
+        Self { name: "OTTLA_REGISTRY", address_key: REGISTRY_ADDRESS, tls_key: REGISTRY_TLS };
 
     /// It takes its TLS settings as a `SASL_SSL` listener does. Only a prefixed `ssl.client.auth`
     /// applies, so the setting of an SSL listener does not break health checks.

@@ -1,10 +1,17 @@
 //! The settings of cluster links. They come from the node's file only, so that no client can read
 //! the keys or allow a file.
 
-use crate::config::{InvalidReason, NodeConfig, Value};
+use crate::config::{InvalidReason, NodeConfig, Value, definition::definitions};
 
-const SECRET_KEY: &str = "ottla.link.secret.key";
-const ALLOWED_FILES: &str = "ottla.link.allowed.files";
+definitions! {
+    DEFINITIONS:
+    "ottla.link.secret.key" as SECRET_KEY: Password = None, LinkKeys, Medium, ReadOnly,
+        "Random text, equal on all nodes, that encrypts the credentials of cluster links; if unset, \
+         the key is derived from ottla.cluster.secret; list the old and the new one during a \
+         rotation";
+    "ottla.link.allowed.files" as ALLOWED_FILES: List = Some(""), Any, Low, ReadOnly,
+        "Exact paths of the files on this node that the client properties of a cluster link may name";
+}
 
 pub(in crate::config) const KEY_MIN_BYTES: usize = 32;
 /// Each key adds a copy of every link's credentials to the metadata.

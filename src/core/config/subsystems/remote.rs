@@ -3,16 +3,17 @@
 use std::fmt;
 
 use crate::config::{
+    ValueType,
+    definition::definitions,
     fields::{FromValue, config_struct, text_enum},
-    keys::broker_synonyms,
     layers::{BrokerLayers, TopicLayers},
     value::Value,
 };
 
 /// The broker key that names the object store.
-pub const REMOTE_URL: &str = "ottla.remote.url";
+pub const REMOTE_URL: &str = RemoteStoreConfig::NAMES.url;
 /// The topic key that turns tiering on.
-pub const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
+pub const REMOTE_STORAGE_ENABLE: &str = RemoteTopicConfig::NAMES.is_enabled;
 
 text_enum! {
     /// Where a node gets its credentials for the object store.
@@ -42,6 +43,8 @@ impl fmt::Debug for RemoteSecret {
 }
 
 impl FromValue for RemoteSecret {
+    const TYPE: ValueType = ValueType::Password;
+
     fn from_value(value: Option<Value>) -> Option<Self> {
         match value? {
             Value::Password(text) => Some(Self(text)),
@@ -52,49 +55,93 @@ impl FromValue for RemoteSecret {
 
 config_struct! {
     /// The object store of a node. It does not change while the node runs.
-    RemoteStoreConfig from BrokerLayers<'_> {
-        url: Option<String> = "ottla.remote.url",
-        credentials: RemoteCredentials = "ottla.remote.credentials",
-        access_key_id: Option<String> = "ottla.remote.access.key.id",
-        access_key: Option<RemoteSecret> = "ottla.remote.access.key",
-        encryption_key: Option<RemoteSecret> = "ottla.remote.encryption.key",
-        cache_bytes: Option<i64> = "ottla.remote.cache.bytes",
-        max_pending_reads: i32 = "remote.log.reader.max.pending.tasks",
-        task_interval_ms: i64 = "remote.log.manager.task.interval.ms",
-    }
+    RemoteStoreConfig from BrokerLayers<'_>:
+    "ottla.remote.url" as url: Option<String> = None, Any, High, ReadOnly,
+        "Object store for tiered storage, equal on all nodes: s3://BUCKET/PREFIX, \
+         az://ACCOUNT/CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY";
+    "ottla.remote.credentials" as credentials: RemoteCredentials =
+        Some("config"), OneOf(RemoteCredentials::TEXTS), Medium, ReadOnly,
+        "Source of the credentials for the object store: config for ottla.remote.access.key, \
+         environment for the provider's variables, instance for the cloud's metadata service, or \
+         none for unsigned requests";
+    "ottla.remote.access.key.id" as access_key_id: Option<String> = None, Any, High, ReadOnly,
+        "Access key ID for an S3 store";
+    "ottla.remote.access.key" as access_key: Option<RemoteSecret> = None, Any, High, ReadOnly,
+        "Secret for the object store: S3's secret access key, Azure's account key, or the JSON key \
+         of a Google service account";
+    "ottla.remote.encryption.key" as encryption_key: Option<RemoteSecret> =
+        None, Any, High, ReadOnly,
+        "Random text, equal on all nodes, that encrypts the cluster's metadata and compacted \
+         topics in the object store; ottla.remote.url requires it, and a restore needs it. List \
+         the new and the old one during a rotation";
+    "ottla.remote.cache.bytes" as cache_bytes: Option<i64> =
+        None, at_least(1_048_576), Low, ReadOnly,
+        "Memory for records and indexes read from the object store; defaults to a share of \
+         ottla.memory.limit.bytes";
+    "remote.log.reader.max.pending.tasks" as max_pending_reads: i32 =
+        Some("100"), at_least(1), Medium, ReadOnly,
+        "Maximum number of queued reads from remote storage";
+    "remote.log.manager.task.interval.ms" as task_interval_ms: i64 =
+        Some("30000"), at_least(1), Low, ReadOnly,
+        "Maximum time between checks of a tiered partition's uploads and retention";
 }
 
 config_struct! {
     /// The broker's settings for all tiered topics.
-    RemoteConfig from BrokerLayers<'_> {
-        upload_bytes: i32 = "ottla.remote.upload.bytes",
-        upload_interval_ms: i64 = "ottla.remote.upload.interval.ms",
-        delete_delay_ms: i64 = "ottla.remote.delete.delay.ms",
-        backup_interval_ms: i64 = "ottla.remote.backup.interval.ms",
-        max_uploads: i32 = "remote.log.manager.copier.thread.pool.size",
-        max_downloads: i32 = "remote.log.reader.threads",
-        copy_bytes_per_second: i64 = "remote.log.manager.copy.max.bytes.per.second",
-        fetch_bytes_per_second: i64 = "remote.log.manager.fetch.max.bytes.per.second",
-        fetch_wait_max_ms: i32 = "remote.fetch.max.wait.ms",
-        list_offsets_timeout_ms: i64 = "remote.list.offsets.request.timeout.ms",
-    }
+    RemoteConfig from BrokerLayers<'_>:
+    "ottla.remote.upload.bytes" as upload_bytes: i32 =
+        Some("67108864"), Between(1_024, 1_073_741_824), Medium, ClusterWide,
+        "Bytes of committed records at which a tiered partition uploads an object";
+    "ottla.remote.upload.interval.ms" as upload_interval_ms: i64 =
+        Some("600000"), at_least(100), Medium, ClusterWide,
+        "Time after which a tiered partition uploads committed records that do not fill an object";
+    "ottla.remote.delete.delay.ms" as delete_delay_ms: i64 =
+        Some("3600000"), at_least(0), Low, ClusterWide,
+        "Time between dropping an object from its manifest and deleting it";
+    "ottla.remote.backup.interval.ms" as backup_interval_ms: i64 =
+        Some("60000"), at_least(100), Medium, ClusterWide,
+        "Maximum time before changed metadata, group offsets and service state are uploaded for a \
+         restore";
+    "remote.log.manager.copier.thread.pool.size" as max_uploads: i32 =
+        Some("10"), at_least(1), Medium, ClusterWide,
+        "Maximum number of concurrent uploads to remote storage";
+    "remote.log.reader.threads" as max_downloads: i32 =
+        Some("10"), at_least(1), Medium, ClusterWide,
+        "Maximum number of concurrent downloads from remote storage";
+    "remote.log.manager.copy.max.bytes.per.second" as copy_bytes_per_second: i64 =
+        Some("9223372036854775807"), at_least(1), Medium, ClusterWide,
+        "Rate limit for copying to remote storage, in bytes per second";
+    "remote.log.manager.fetch.max.bytes.per.second" as fetch_bytes_per_second: i64 =
+        Some("9223372036854775807"), at_least(1), Medium, ClusterWide,
+        "Rate limit for fetching from remote storage, in bytes per second";
+    "remote.fetch.max.wait.ms" as fetch_wait_max_ms: i32 =
+        Some("500"), at_least(1), Medium, ClusterWide,
+        "Maximum time a fetch waits for remote storage";
+    "remote.list.offsets.request.timeout.ms" as list_offsets_timeout_ms: i64 =
+        Some("30000"), at_least(1), Medium, ClusterWide,
+        "Maximum time a ListOffsets request waits for remote storage";
 }
 
 config_struct! {
     /// A topic's settings for tiered storage, with Kafka's special values.
-    RemoteTopicConfig from TopicLayers<'_> {
-        is_enabled: bool = "remote.storage.enable",
-        is_copy_disabled: bool = "remote.log.copy.disable",
-        deletes_on_disable: bool = "remote.log.delete.on.disable",
-        /// -2 for `retention.ms`.
-        local_retention_ms: i64 = "local.retention.ms",
-        /// -2 for `retention.bytes`.
-        local_retention_bytes: i64 = "local.retention.bytes",
-        /// -1 for the local retention time.
-        copy_lag_ms: i64 = "remote.copy.lag.ms",
-        /// -1 for the local retention size.
-        copy_lag_bytes: i64 = "remote.copy.lag.bytes",
-    }
+    RemoteTopicConfig from TopicLayers<'_>:
+    "remote.storage.enable" as is_enabled: bool = Some("false"), Any, Medium, ClusterWide,
+        "Keep old segments in remote storage";
+    "remote.log.copy.disable" as is_copy_disabled: bool = Some("false"), Any, Medium, ClusterWide,
+        "Stop copying segments to remote storage; existing remote segments still expire";
+    "remote.log.delete.on.disable" as deletes_on_disable: bool =
+        Some("false"), Any, Medium, ClusterWide,
+        "Delete remote segments when remote storage is disabled";
+    "local.retention.ms" as local_retention_ms: i64 = Some("-2"), at_least(-2), Medium, ClusterWide,
+        "Local retention time of a log with remote storage; -2 uses retention.ms";
+    "local.retention.bytes" as local_retention_bytes: i64 =
+        Some("-2"), at_least(-2), Medium, ClusterWide,
+        "Local retention size of a log with remote storage; -2 uses retention.bytes";
+    "remote.copy.lag.ms" as copy_lag_ms: i64 = Some("0"), at_least(-1), Medium, ClusterWide,
+        "Age at which a segment may be copied to remote storage; -1 uses local.retention.ms";
+    "remote.copy.lag.bytes" as copy_lag_bytes: i64 = Some("-1"), at_least(-1), Medium, ClusterWide,
+        "Bytes of newer records after which a segment may be copied to remote storage; -1 uses \
+         local.retention.bytes";
 }
 
 impl RemoteTopicConfig {
@@ -133,23 +180,26 @@ impl RemoteTopicConfig {
     }
 }
 
-/// The keys that the broker resolves by name.
-const BY_NAME: &[&str] = &[
-    "ottla.remote.evict.disk.percent",
-    "ottla.remote.scrub.interval.ms",
-    "ottla.remote.scrub.requests.per.second",
-    "ottla.remote.verification",
-];
+definitions! {
+    /// The keys that the broker resolves by name.
+    DEFINITIONS:
+    "ottla.remote.evict.disk.percent": Int = Some("75"), Between(1, 100), Medium, ClusterWide,
+        "Usage of a log directory's volume above which tiered topics evict their oldest verified \
+         segments, whatever their local retention; the rest is free for an outage of the store";
+    "ottla.remote.scrub.interval.ms": Long = Some("604800000"), at_least(100), Low, ClusterWide,
+        "Time between two checks of each object whose records are evicted";
+    "ottla.remote.scrub.requests.per.second": Int = Some("10"), at_least(0), Low, ClusterWide,
+        "Rate limit of a node's checks of objects whose records are evicted; 0 turns them off";
+    "ottla.remote.verification": String = Some("checksum"), OneOf(&["checksum", "download"]),
+        Low, ClusterWide,
+        "How a node verifies an object before it evicts the records: checksum compares the size \
+         and the checksum that the store reports, and downloads the object if the store verifies \
+         none; download always reads it back";
+}
 
 /// Whether `name` is part of the store's access key, which a node reads again after a rotation.
 pub(in crate::config) fn is_access_key(name: &str) -> bool {
-    matches!(name, "ottla.remote.access.key" | "ottla.remote.access.key.id")
-}
-
-pub(in crate::config) fn has_effect(name: &str) -> bool {
-    let keys = [RemoteStoreConfig::KEYS, RemoteConfig::KEYS, RemoteTopicConfig::KEYS, BY_NAME];
-    let mut synonyms = RemoteTopicConfig::KEYS.iter().flat_map(|key| broker_synonyms(key));
-    keys.iter().any(|keys| keys.contains(&name)) || synonyms.any(|(synonym, _)| *synonym == name)
+    [RemoteStoreConfig::NAMES.access_key, RemoteStoreConfig::NAMES.access_key_id].contains(&name)
 }
 
 #[cfg(test)]
@@ -157,6 +207,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::config::keys::has_effect;
 
     fn conflict(topic: &str, cluster: &str) -> Option<String> {
         let [topic, cluster] = [topic, cluster].map(|text| {

@@ -1,8 +1,15 @@
 //! The roles that follow from `process.roles` and the listeners of a node's file.
 
-use crate::config::{BrokerLayers, Layer, ListenerSet, NodeConfig};
+use crate::config::{BrokerLayers, Layer, ListenerSet, NodeConfig, definition::definitions};
 
-pub(in crate::config) const ROLES: &str = "process.roles";
+definitions! {
+    DEFINITIONS:
+    "process.roles" as ROLES: List = Some("broker,controller"),
+        ListOf { allowed: &["broker", "controller"], may_be_empty: false }, High, ReadOnly,
+        "Roles of this process: broker, controller or both",
+        differs "optional; a controller with a client listener is also a broker, and a broker can \
+                 be made a voter";
+}
 
 /// What a node does in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,21 +10,14 @@ use crate::{
     service::{SubjectStrategy, ValidationLevel, ValidationRule, ValidationRules},
 };
 
-pub(in crate::config) const TOPIC_NAME_STRATEGY: &str =
-    "io.confluent.kafka.serializers.subject.TopicNameStrategy";
-pub(in crate::config) const STRATEGIES: &[&str] = &[
-    TOPIC_NAME_STRATEGY,
-    "io.confluent.kafka.serializers.subject.RecordNameStrategy",
-    "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
-];
-pub(in crate::config) const KEYS: &[&str] = Settings::KEYS;
+const TOPIC_NAME_STRATEGY: &str = StrategyClass::TEXTS[0];
 
 /// The keys that switch a check on.
 const SWITCHES: [&str; 4] = [
-    "confluent.key.schema.validation",
-    "confluent.value.schema.validation",
-    "ottla.key.payload.validation",
-    "ottla.value.payload.validation",
+    Settings::NAMES.key_id,
+    Settings::NAMES.value_id,
+    Settings::NAMES.key_payload,
+    Settings::NAMES.value_payload,
 ];
 
 text_enum! {
@@ -36,15 +29,25 @@ text_enum! {
 }
 
 config_struct! {
-    Settings from TopicLayers<'_> {
-        key_id: bool = "confluent.key.schema.validation",
-        key_strategy: StrategyClass = "confluent.key.subject.name.strategy",
-        context: String = "confluent.schema.validation.context.name",
-        value_id: bool = "confluent.value.schema.validation",
-        value_strategy: StrategyClass = "confluent.value.subject.name.strategy",
-        key_payload: bool = "ottla.key.payload.validation",
-        value_payload: bool = "ottla.value.payload.validation",
-    }
+    Settings from TopicLayers<'_>:
+    "confluent.key.schema.validation" as key_id: bool = Some("false"), Any, Medium, ClusterWide,
+        "Reject a record unless its key is null or has a schema ID that is registered under its subject";
+    "confluent.key.subject.name.strategy" as key_strategy: StrategyClass =
+        Some(TOPIC_NAME_STRATEGY), OneOf(StrategyClass::TEXTS), Medium, ClusterWide,
+        "How schema validation names the subject of a key";
+    "confluent.schema.validation.context.name" as context: String =
+        Some("default"), NonEmpty, Low, ClusterWide,
+        "Schema Registry context in which schema validation looks for subjects";
+    "confluent.value.schema.validation" as value_id: bool = Some("false"), Any, Medium, ClusterWide,
+        "Reject a record unless its value is null or has a schema ID that is registered under its subject";
+    "confluent.value.subject.name.strategy" as value_strategy: StrategyClass =
+        Some(TOPIC_NAME_STRATEGY), OneOf(StrategyClass::TEXTS), Medium, ClusterWide,
+        "How schema validation names the subject of a value";
+    "ottla.key.payload.validation" as key_payload: bool = Some("false"), Any, Medium, ClusterWide,
+        "Like confluent.key.schema.validation, and the whole key must also match its schema";
+    "ottla.value.payload.validation" as value_payload: bool =
+        Some("false"), Any, Medium, ClusterWide,
+        "Like confluent.value.schema.validation, and the whole value must also match its schema";
 }
 
 /// The checks that a topic's own configs demand, or `None` if they demand none.
@@ -89,7 +92,7 @@ mod tests {
             SubjectStrategy::RecordName,
             SubjectStrategy::TopicRecordName,
         ];
-        for (class, strategy) in STRATEGIES.iter().zip(strategies) {
+        for (class, strategy) in StrategyClass::TEXTS.iter().zip(strategies) {
             let class = ("confluent.value.subject.name.strategy", *class);
             let expected = ValidationRules {
                 key: Some(ValidationRule {

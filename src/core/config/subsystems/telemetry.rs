@@ -6,7 +6,7 @@ use crate::{
     base::Pattern,
     config::{
         alter::{AlterError, Change},
-        definition::Scope,
+        definition::{Scope, definitions},
         fields::config_struct,
         keys::definition,
         layers::{BrokerLayers, Layer},
@@ -14,17 +14,23 @@ use crate::{
     },
 };
 
-const INTERVAL: &str = "interval.ms";
-const MATCH: &str = "match";
-const METRICS: &str = "metrics";
-pub(in crate::config) const SUBSCRIPTION_KEYS: [&str; 3] = [INTERVAL, MATCH, METRICS];
+definitions! {
+    DEFINITIONS:
+    "interval.ms" as INTERVAL: Int = Some("300000"), Between(100, 3_600_000), Medium, ClusterWide,
+        "Interval between a client's metrics pushes";
+    "match" as MATCH: List = Some(""), Any, Medium, ClusterWide,
+        "Clients that the subscription matches, as FIELD=PATTERN,…",
+        differs "patterns have no look-around or backreferences";
+    "metrics" as METRICS: List = Some(""), Any, Medium, ClusterWide,
+        "Name prefixes of the subscribed metrics; * for all";
+}
 
 config_struct! {
     /// The broker's settings for client telemetry.
-    TelemetryConfig from BrokerLayers<'_> {
-        /// The size limit of one push, before and after decompression.
-        max_bytes: i32 = "telemetry.max.bytes",
-    }
+    TelemetryConfig from BrokerLayers<'_>:
+    /// It also limits the size before decompression.
+    "telemetry.max.bytes" as max_bytes: i32 = Some("1048576"), at_least(1), Low, ReadOnly,
+        "Maximum size of a client's metrics push, after decompression";
 }
 
 /// A property of a client that a subscription can match.

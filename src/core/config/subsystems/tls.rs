@@ -3,31 +3,47 @@
 use crate::{
     config::{
         BrokerLayers, Layer, Listener, ListenerSet, Scope, SecurityProtocol,
+        definition::definitions,
         keys::{definition, listener_of},
     },
     security::Properties,
     tls::FileValues,
 };
 
-const CLIENT_AUTH: &str = "ssl.client.auth";
-
-/// The keys that a TLS listener reads.
-pub(in crate::config) const KEYS: &[&str] = &[
-    "ssl.allow.dn.changes",
-    "ssl.allow.san.changes",
-    "ssl.cipher.suites",
-    CLIENT_AUTH,
-    "ssl.enabled.protocols",
-    "ssl.key.password",
-    "ssl.keystore.certificate.chain",
-    "ssl.keystore.key",
-    "ssl.keystore.location",
-    "ssl.keystore.password",
-    "ssl.principal.mapping.rules",
-    "ssl.truststore.certificates",
-    "ssl.truststore.location",
-    "ssl.truststore.password",
-];
+definitions! {
+    /// The keys that a TLS listener reads.
+    DEFINITIONS:
+    "ssl.allow.dn.changes": Boolean = Some("false"), Any, Low, ReadOnly,
+        "Allow a keystore update to change the distinguished name";
+    "ssl.allow.san.changes": Boolean = Some("false"), Any, Low, ReadOnly,
+        "Allow a keystore update to change the subject alternative names";
+    "ssl.cipher.suites": List = Some(""), List { may_be_empty: true }, Medium, PerBroker,
+        "Enabled cipher suites; empty uses the library's defaults";
+    "ssl.client.auth" as CLIENT_AUTH: String =
+        Some("none"), OneOf(&["required", "requested", "none"]), Medium, PerBroker,
+        "Whether a client certificate is required, requested or not used";
+    "ssl.enabled.protocols": List = Some("TLSv1.2,TLSv1.3"),
+        List { may_be_empty: true }, Medium, PerBroker,
+        "Enabled TLS versions";
+    "ssl.key.password": Password = None, Any, Medium, PerBroker,
+        "Password of the private key";
+    "ssl.keystore.certificate.chain": Password = None, Any, Medium, PerBroker,
+        "Certificate chain in PEM form";
+    "ssl.keystore.key": Password = None, Any, Medium, PerBroker,
+        "Private key in PEM form";
+    "ssl.keystore.location": String = None, Any, Medium, PerBroker,
+        "File with the private key and its certificates";
+    "ssl.keystore.password": Password = None, Any, Medium, PerBroker,
+        "Password of the key store";
+    "ssl.principal.mapping.rules" as MAPPING_RULES: String = Some("DEFAULT"), Any, Low, ReadOnly,
+        "Rules that turn distinguished names into short names";
+    "ssl.truststore.certificates": Password = None, Any, Medium, PerBroker,
+        "Trusted certificates in PEM form";
+    "ssl.truststore.location" as TRUST_STORE: String = None, Any, Medium, PerBroker,
+        "File with the trusted certificates";
+    "ssl.truststore.password": Password = None, Any, Medium, PerBroker,
+        "Password of the trust store";
+}
 
 /// Whether a broker key, with or without a listener prefix, is a TLS setting.
 #[must_use]

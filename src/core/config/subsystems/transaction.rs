@@ -4,25 +4,32 @@ use crate::config::{fields::config_struct, layers::BrokerLayers};
 
 config_struct! {
     /// The `transaction.*` settings of the coordinator and its topic.
-    TransactionConfig from BrokerLayers<'_> {
-        /// The longest transaction timeout that a producer may request.
-        max_timeout_ms: i32 = "transaction.max.timeout.ms",
-        /// The idle time after which a transactional id is forgotten.
-        id_expiration_ms: i32 = "transactional.id.expiration.ms",
-        /// The interval between scans for such ids.
-        id_expiration_check_interval_ms: i32 =
-            "transaction.remove.expired.transaction.cleanup.interval.ms",
-        /// Whether a leader verifies that an older client has added a partition to its transaction.
-        verify_partitions: bool = "transaction.partition.verification.enable",
-        /// The size of each read while a shard loads.
-        load_buffer_bytes: i32 = "transaction.state.log.load.buffer.size",
-        /// The topic's `min.insync.replicas`.
-        topic_min_isr: i32 = "transaction.state.log.min.isr",
-        /// The topic's partition count.
-        topic_partitions: i32 = "transaction.state.log.num.partitions",
-        /// The topic's target replication factor.
-        topic_replication_factor: i16 = "transaction.state.log.replication.factor",
-        /// The topic's `segment.bytes`.
-        topic_segment_bytes: i32 = "transaction.state.log.segment.bytes",
-    }
+    TransactionConfig from BrokerLayers<'_>:
+    "transaction.max.timeout.ms" as max_timeout_ms: i32 =
+        Some("900000"), at_least(1), High, ReadOnly,
+        "Maximum transaction timeout that a producer may request";
+    "transactional.id.expiration.ms" as id_expiration_ms: i32 =
+        Some("604800000"), at_least(1), High, ReadOnly,
+        "Idle time after which a transactional id expires";
+    "transaction.remove.expired.transaction.cleanup.interval.ms"
+        as id_expiration_check_interval_ms: i32 = Some("3600000"), at_least(1), Low, ReadOnly,
+        "Interval between checks for expired transactional ids";
+    /// The partition's leader checks this for older clients.
+    "transaction.partition.verification.enable" as verify_partitions: bool =
+        Some("true"), Any, Low, ClusterWide,
+        "Check that a partition is part of the transaction before a write";
+    "transaction.state.log.load.buffer.size" as load_buffer_bytes: i32 =
+        Some("5242880"), at_least(1), High, ReadOnly,
+        "Batch size in bytes for loading transaction state";
+    "transaction.state.log.min.isr" as topic_min_isr: i32 = Some("2"), at_least(1), High, ReadOnly,
+        "min.insync.replicas of the transaction topic";
+    "transaction.state.log.num.partitions" as topic_partitions: i32 =
+        Some("50"), at_least(1), High, ReadOnly,
+        "Number of partitions of the transaction topic; cannot change after the topic is created";
+    "transaction.state.log.replication.factor" as topic_replication_factor: i16 =
+        Some("3"), at_least(1), High, ReadOnly,
+        "Replication factor of the transaction topic";
+    "transaction.state.log.segment.bytes" as topic_segment_bytes: i32 =
+        Some("104857600"), at_least(1), High, ReadOnly,
+        "Segment size of the transaction topic";
 }

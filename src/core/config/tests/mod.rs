@@ -56,7 +56,7 @@ fn defaults_are_those_of_kafka_but_for_documented_deviations() {
 
 #[test]
 fn every_key_that_a_typed_struct_reads_exists() {
-    for name in BrokerConfig::KEYS.iter().chain(NodeConfig::KEYS) {
+    for name in BrokerConfig::KEYS.iter().chain(subsystems::node::FileSettings::KEYS) {
         assert!(definition(Scope::Broker, name).is_some_and(Definition::has_effect), "{name}");
     }
     for name in TopicConfig::KEYS {
