@@ -11,6 +11,7 @@
 //! - Only a resync repairs a held table.
 
 mod entry;
+mod offset;
 #[cfg(test)]
 mod tests;
 
@@ -22,12 +23,13 @@ use std::{
 };
 
 use ottla_connect_api::{
-    CHANGED_OFFSETS, Error, Marker, OutputTopics, Phase, RawConfig, Record, Report, Result,
-    SourceOffset, Value,
+    CHANGED_OFFSETS, Error, Marker, OutputTopics, Phase, Record, Report, Result, SourceOffset,
+    Value,
 };
 
 use self::entry::{Entries, Entry, FIELD, Need};
-use super::settings::{Common, RESYNC_PREFIX};
+pub(super) use self::offset::{check_offset, forgotten_holds, has_repairs, is_behind};
+use super::settings::Common;
 
 /// How long the snapshot and the stream each wait for input while they alternate.
 pub(super) const TURN: Duration = Duration::from_millis(10);
@@ -639,41 +641,4 @@ fn value_bytes(value: &Value) -> usize {
             Value::Map(pairs) => pairs.iter().map(|(k, v)| value_bytes(k) + value_bytes(v)).sum(),
             _ => 0,
         }
-}
-
-/// Whether the offset's gap of all tables only stands for its repairs.
-pub(super) fn has_repairs(offset: &SourceOffset) -> bool {
-    offset.contains_key(FIELD)
-}
-
-pub(super) fn check_offset(offset: &SourceOffset) -> Result<()> {
-    entry::read(Some(offset)).map(drop)
-}
-
-/// The held tables of `offset` that its replacement by `next` would release without a resync.
-pub(crate) fn forgotten_holds(
-    config: &RawConfig,
-    offset: &SourceOffset,
-    next: Option<&SourceOffset>,
-) -> Vec<String> {
-    let [before, after] = [Some(offset), next].map(|it| entry::read(it).unwrap_or_default());
-    let is_held = |entry: &Entry| entry.need.as_ref().is_some_and(|need| need.is_held);
-    let is_forgotten = |(table, entry): &(String, Entry)| {
-        let requested = config.get(&format!("{RESYNC_PREFIX}{table}"));
-        let requested = requested.and_then(|number| number.trim().parse::<i64>().ok());
-        let is_released = requested.is_some() && requested != entry.resync;
-        is_held(entry) && !is_released && !after.get(table).is_some_and(is_held)
-    };
-    before.into_iter().filter(is_forgotten).map(|(table, _)| table).collect()
-}
-
-/// Whether a connector with this offset has a repair before it that needs no operator.
-pub(super) fn is_behind(settings: &Common, offset: &SourceOffset) -> Result<bool> {
-    let entries = entry::read(Some(offset))?;
-    let is_new = |(table, number): (&String, &i64)| {
-        entries.get(table).is_none_or(|entry| entry.resync != Some(*number))
-    };
-    let is_next = |need: &Need| !need.is_held && (need.obstacle.is_none() || need.is_transient);
-    Ok(needs(&entries).any(|(_, need)| is_next(need))
-        || settings.streams() && settings.resyncs.iter().any(is_new))
 }
