@@ -117,4 +117,8 @@ pub struct SourceBatch {
     /// Whether the batch ends inside a transaction of the external system. Only
     /// `transaction.boundary=connector` avoids a commit here, so `offsets` must still be exact.
     pub is_inside_transaction: bool,
+    /// The topics whose [rejected record](super::OutputTopics::reject) an exact capture has accepted.
+    /// `offsets` then have their tables' need for a repair. The runtime keeps all batches since that record
+    /// in memory, so this one has no records, which could be rejected in turn.
+    pub withheld: Vec<Arc<str>>,
 }

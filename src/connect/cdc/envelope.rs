@@ -74,6 +74,11 @@ impl Marks {
         records.extend(self.held.take());
     }
 
+    /// Forgets the newest record if the runtime has rejected an earlier one of its topic.
+    pub(super) fn discard(&mut self, withheld: &[Arc<str>]) {
+        self.held.take_if(|record| withheld.contains(&record.topic));
+    }
+
     /// Follows each row, with its record. A bad row has none.
     pub(super) fn row(&mut self, records: &mut [Record]) {
         let Some(record) = records.last_mut() else { return };

@@ -11,7 +11,7 @@ from decimal import Decimal
 
 from checks import expect, expect_true, unique
 from confluent_kafka import Producer
-from confluent_kafka.schema_registry import SchemaRegistryClient
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer
@@ -177,6 +177,91 @@ def registry_converters_are_readable() -> None:
                 ]
             expect_same(found, rows, kind)
             wait_for(f"the sink reads {kind}", lambda o=output: o.exists() and "name=Grüße 100" in o.read_text())
+
+
+AVRO = {
+    "value.converter": "io.confluent.connect.avro.AvroConverter",
+    "value.converter.schema.registry.url": REGISTRY,
+}
+# No Avro default can stand for this column's, so the new schema is not backward compatible.
+INCOMPATIBLE_MIGRATION = "ALTER TABLE t ADD n numeric NOT NULL DEFAULT 1; INSERT INTO t VALUES (3, 2.5)"
+
+
+def two_tables() -> Database:
+    database = Database()
+    database.sql("""CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY);
+                    INSERT INTO t VALUES (1), (2); INSERT INTO u VALUES (1)""")
+    return database
+
+
+def await_rejection(worker: Worker, name: str) -> str:
+    """Waits until the running task shows that the registry has rejected a schema, and returns its trace."""
+
+    def probe() -> str:
+        trace = worker.await_state(name)["tasks"][0].get("trace") or ""
+        return trace if "error 409" in trace else ""
+
+    return wait_for("the rejected schema", probe)
+
+
+def a_rejected_schema_stops_only_its_table() -> None:
+    """an exact capture stops only the table whose schema the registry rejects, also after a kill, and repairs it"""
+    for mode in ("enabled", "disabled"):
+        source, replica = two_tables(), Database("replica")
+        with Worker(group_settings({"exactly.once.source.support": mode})) as worker:
+            worker.create("capture", source.cdc_config(AVRO | {"ottla.exact.copy": "true"}))
+            worker.create("copy", replica.replica_config(source, ["t", "u"]) | AVRO)
+            source.await_copy(replica, "t", "id")
+            source.sql(f"{INCOMPATIBLE_MIGRATION}; DELETE FROM t WHERE id = 1; INSERT INTO u VALUES (2)")
+            source.await_copy(replica, "u", "id")
+            trace = await_rejection(worker, "capture")
+            for part in ("copies of public.t", "subject's compatibility", "ottla connect restart capture"):
+                expect_true(part in trace, trace)
+
+            worker.kill()
+            source.sql("DELETE FROM t WHERE id = 2; INSERT INTO u VALUES (3)")
+            worker.start()
+            source.await_copy(replica, "u", "id")
+            await_rejection(worker, "capture")
+            expect(replica.sql("SELECT * FROM t ORDER BY 1"), [(1,), (2,)], "the copy of the stopped table")
+
+            SchemaRegistryClient({"url": REGISTRY}).set_compatibility(f"{source.topic('t')}-value", "NONE")
+            ottla("connect", "restart", "capture", "--url", f"http://{worker.id}")
+            source.await_copy(replica, "t", "id, n")
+            source.sql("INSERT INTO t VALUES (4)")
+            source.await_copy(replica, "t", "id, n")
+            wait_for("no problem", lambda w=worker: not w.await_state("capture")["tasks"][0].get("trace"))
+
+
+def a_first_snapshot_continues_without_a_rejected_table() -> None:
+    """an exact capture's first snapshot passes a table whose subject rejects its schema, and a retry repairs it"""
+    source, replica, registry = two_tables(), Database("replica"), SchemaRegistryClient({"url": REGISTRY})
+    subject = f"{source.topic('t')}-value"
+    registry.register_schema(subject, Schema('"int"', "AVRO"))
+    with (
+        WORKER.connector("capture", source.cdc_config(AVRO | {"ottla.exact.copy": "true"})) as name,
+        WORKER.connector("copy", replica.replica_config(source, ["t", "u"]) | AVRO),
+    ):
+        source.await_copy(replica, "u", "id")
+        await_rejection(WORKER, name)
+        registry.set_compatibility(subject, "NONE")
+        source.await_copy(replica, "t", "id")
+
+
+def a_rejection_without_a_repair_fails_the_task() -> None:
+    """a capture fails at a rejected schema if no repair can replace the table, and at a registry's wrong URL"""
+    exact = AVRO | {"ottla.exact.copy": "true"}
+    for config in (AVRO, exact | {"topic.creation.default.cleanup.policy": "compact"}):
+        database = two_tables()
+        with WORKER.connector("rejected", database.cdc_config(config)) as name:
+            read(database.topic("t"), 2)
+            database.sql(INCOMPATIBLE_MIGRATION)
+            trace = WORKER.await_state(name, "FAILED")["tasks"][0]["trace"]
+            expect_true("error 409" in trace and "restart the task" in trace, trace)
+    wrong_url = {"value.converter.schema.registry.url": f"{REGISTRY}/wrong"}
+    with WORKER.connector("rejected", two_tables().cdc_config(exact | wrong_url)) as name:
+        trace = WORKER.await_state(name, "FAILED")["tasks"][0]["trace"]
+        expect_true("VALUE_CONVERTER" in trace and "404" in trace, trace)
 
 
 def bad_records_fail_or_go_to_dead_letters() -> None:
@@ -517,6 +602,9 @@ CHECKS = [
     a_topic_becomes_an_iceberg_table,
     a_table_becomes_a_mirror,
     registry_converters_are_readable,
+    a_rejected_schema_stops_only_its_table,
+    a_first_snapshot_continues_without_a_rejected_table,
+    a_rejection_without_a_repair_fails_the_task,
     bad_records_fail_or_go_to_dead_letters,
     a_loss_needs_its_mode,
     validation_reports_mistakes,

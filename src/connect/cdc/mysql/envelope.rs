@@ -143,6 +143,7 @@ impl Emitter {
             None => Value::Null,
         };
         let source = self.source(table.source_names.clone());
+        self.output.repairs.handle_record(&table.id, &table.topic, table.has_key());
         self.output.push(&table.id, &table.topic, &table.envelope, event, source, block);
     }
 

@@ -35,6 +35,7 @@ pub(super) struct Snapshot {
     pub jobs: Vec<Job>,
     /// Whether it replaces the copies of its one table.
     pub is_repair: bool,
+    pub marks: Marks,
     /// The tables that were read without a filter.
     pub complete: Vec<Arc<str>>,
     client: Client,
@@ -43,7 +44,6 @@ pub(super) struct Snapshot {
     schema_changes: VecDeque<SchemaChange>,
     remaining: VecDeque<Captured>,
     current: Option<Table>,
-    marks: Marks,
 }
 
 impl Snapshot {

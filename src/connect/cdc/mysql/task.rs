@@ -359,6 +359,11 @@ impl Runner {
         let committed = self.committed.lock().remove(&self.partition);
         // A repair resolves the problem of a foreign key, which must return if the key remains.
         self.state.is_catalog_stale |= committed.is_some_and(|it| repairs.handle_commit(&it));
+        let withheld = repairs.handle_rejections()?;
+        if !withheld.is_empty() {
+            self.snapshot.iter_mut().for_each(|snapshot| snapshot.marks.discard(&withheld));
+            return Ok(SourceBatch { withheld, ..self.finish_batch(Vec::new()).await? });
+        }
         if let Some(error) = self.failure.take() {
             match self.state.obstacle.take() {
                 Some(Obstacle::Statement(next)) => return Err(self.advise(&error, &next)),
@@ -389,6 +394,11 @@ impl Runner {
         } else {
             sleep_until(deadline).await;
         }
+        self.finish_batch(repaired).await
+    }
+
+    /// Returns `repaired` and the emitter's records, with the offset that follows them.
+    async fn finish_batch(&mut self, repaired: Vec<Record>) -> Result<SourceBatch> {
         // The next poll may be late, and the snapshot blocks DDL.
         self.snapshot.take_if(|it| it.is_repair && !self.state.emitter.output.repairs.is_active());
         Box::pin(self.stamp.follow(&mut self.state)).await?;
@@ -405,7 +415,13 @@ impl Runner {
             offsets.insert(self.partition.clone(), self.offset(&position));
             self.reported = Some(position);
         }
-        Ok(SourceBatch { records, bad_records, offsets, is_inside_transaction })
+        Ok(SourceBatch {
+            records,
+            bad_records,
+            offsets,
+            is_inside_transaction,
+            withheld: Vec::new(),
+        })
     }
 
     fn offset(&mut self, position: &Position) -> SourceOffset {

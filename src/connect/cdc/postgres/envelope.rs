@@ -288,6 +288,8 @@ impl Emitter {
         // The WAL has a move between partitions as a plain delete and insert.
         let may_be_move = event.op == Op::Delete && table.description.is_partitioned;
         event.own.extend(may_be_move.then(headers::partitioned));
+        let has_key = table.key_names().next().is_some();
+        self.repairs.handle_record(&table.id, &table.topic, has_key);
         self.output.push(&table.id, &table.topic, &table.envelope, event, source, block);
     }
 

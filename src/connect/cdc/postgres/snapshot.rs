@@ -51,6 +51,7 @@ pub(super) struct Snapshot {
     pub jobs: Vec<Job>,
     /// Whether it replaces the copies of its one table.
     pub is_repair: bool,
+    pub marks: Marks,
     connection: Connection,
     settings: Arc<Settings>,
     transaction_id: i64,
@@ -63,7 +64,6 @@ pub(super) struct Snapshot {
     selection: Option<Selection>,
     /// The rows of the current table that the stream has emitted.
     delivered: Option<Delivered>,
-    marks: Marks,
     /// How long reads have waited since the last input.
     silence: Duration,
 }

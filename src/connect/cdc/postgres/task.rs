@@ -187,10 +187,16 @@ impl Task {
     }
 
     async fn next_batch(&mut self) -> Result<SourceBatch> {
+        self.emitter.repairs.handle_time(self.environment.clock.wall_ms());
+        let withheld = self.emitter.repairs.handle_rejections()?;
+        if !withheld.is_empty() {
+            self.snapshot.iter_mut().for_each(|snapshot| snapshot.marks.discard(&withheld));
+            let batch = Box::pin(self.finish_batch(Vec::new(), true)).await?;
+            return Ok(SourceBatch { withheld, ..batch });
+        }
         if self.is_slot_stuck {
             return Box::pin(self.abandon_slot()).await;
         }
-        self.emitter.repairs.handle_time(self.environment.clock.wall_ms());
         if self.await_blocking_snapshot().await? {
             return Ok(SourceBatch::default());
         }
@@ -231,7 +237,15 @@ impl Task {
         } else {
             sleep_until(deadline).await;
         }
+        self.finish_batch(repaired, is_offset_due).await
+    }
 
+    /// Returns `repaired` and the emitter's records, with the offsets that follow them.
+    async fn finish_batch(
+        &mut self,
+        repaired: Vec<Record>,
+        is_offset_due: bool,
+    ) -> Result<SourceBatch> {
         let mut records = self.emitter.take_records();
         records.splice(..0, repaired);
         let bad_records = std::mem::take(&mut self.emitter.bad_records);
@@ -261,6 +275,7 @@ impl Task {
             bad_records,
             offsets,
             is_inside_transaction: self.is_inside_transaction(),
+            withheld: Vec::new(),
         })
     }
 

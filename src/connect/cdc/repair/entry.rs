@@ -95,9 +95,11 @@ impl Need {
                 shell_word(table)
             ),
             None => "A snapshot will replace them".to_owned(),
-            Some(obstacle) if *obstacle == self.reason => {
-                "A snapshot replaces them once that is corrected".to_owned()
-            }
+            Some(obstacle) if *obstacle == self.reason => format!(
+                "A snapshot replaces them once that is corrected. To start it without a delay, run: \
+                 ottla connect restart {}",
+                shell_word(connector)
+            ),
             Some(obstacle) => {
                 format!("A snapshot replaces them once this is corrected: {obstacle}")
             }

@@ -14,6 +14,7 @@ mod entry;
 mod offset;
 #[cfg(test)]
 mod tests;
+mod topics;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -27,8 +28,11 @@ use ottla_connect_api::{
     Value,
 };
 
-use self::entry::{Entries, Entry, FIELD, Need};
 pub(super) use self::offset::{check_offset, forgotten_holds, has_repairs, is_behind};
+use self::{
+    entry::{Entries, Entry, FIELD, Need},
+    topics::{TopicWriters, Writer},
+};
 use super::settings::Common;
 
 /// How long the snapshot and the stream each wait for input while they alternate.
@@ -46,6 +50,10 @@ const PAUSE_PER_DURATION: i64 = 4;
 const QUIET_MS: i64 = 60_000;
 const MAX_PROBLEMS: usize = 20;
 const MAX_REASON_CHARS: usize = 1000;
+/// Leaves space for [`REJECTION_ADVICE`] in a reason.
+const MAX_CAUSE_CHARS: usize = 850;
+const REJECTION_ADVICE: &str = "correct the table or the config, or the subject's compatibility if the \
+    registry has rejected a schema";
 const RESYNC: &str = "a resync was requested";
 pub(super) const NO_KEY: &str =
     "the table has no key; add a primary key, or set message.key.columns";
@@ -103,6 +111,9 @@ pub(super) struct Repairs {
     now_ms: i64,
     entries: Entries,
     attempt: Option<Attempt>,
+    /// The table of the last complete repair, and its entry from before the completion.
+    completed: Option<(String, Entry)>,
+    writers: TopicWriters,
     last_id: i64,
     /// The stored form of `entries`, unless `is_changed`.
     fields: SourceOffset,
@@ -328,6 +339,47 @@ impl Repairs {
         Ok(())
     }
 
+    /// Precedes each record of a table.
+    pub(super) fn handle_record(&mut self, table: &str, topic: &Arc<str>, has_key: bool) {
+        if self.is_enabled() {
+            self.writers.add(topic, table, if has_key { Writer::Keyed } else { Writer::Keyless });
+        }
+    }
+
+    /// Withholds the tables whose records the runtime has rejected, and returns their topics. Fails if
+    /// no repair can replace the records that the runtime has discarded since.
+    pub(super) fn handle_rejections(&mut self) -> Result<Vec<Arc<str>>> {
+        self.outputs.clone().accept_rejections(|topic, error| {
+            let reason = format!("{:.MAX_CAUSE_CHARS$}; {REJECTION_ADVICE}", error.to_string());
+            for (table, writer) in self.writers.of(topic).ok_or_else(|| error.clone())? {
+                match writer {
+                    Writer::Keyed => {
+                        self.undo_completion(&table);
+                        self.handle_failure(&table, Error::data(&reason))?;
+                    }
+                    // The drop would have closed the table's need.
+                    Writer::Dropped if self.covers(&table) => {}
+                    Writer::Dropped | Writer::Keyless => return Err(error),
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// The runtime may have discarded an `End` that is not committed. That repair has then failed, so
+    /// the table keeps the time of its gap and its back-off.
+    fn undo_completion(&mut self, table: &str) {
+        if let Some(entry) = self.entries.get_mut(table)
+            && entry.ended_id.take().is_some()
+            && let Some((_, before)) = self.completed.take_if(|(name, _)| name == table)
+        {
+            let need = before.need.map(|need| Need { awaits_commit: true, ..need });
+            entry.need = entry.need.take().filter(|need| need.is_held).or(need);
+            entry.attempts = before.attempts;
+            entry.not_before_ms = entry.not_before_ms.max(before.not_before_ms);
+        }
+    }
+
     /// Follows a truncate's record. Partitions have no common order, so no sink could tell which rows
     /// of a topic with several precede it.
     pub(super) fn handle_truncate(&mut self, table: &str, topic: &str) {
@@ -350,6 +402,7 @@ impl Repairs {
     /// Forgets the need of a table that no longer exists. Returns whether it was held, in which case
     /// the caller must hold the next table of that name too.
     pub(super) fn handle_drop(&mut self, table: &str) -> bool {
+        self.writers.handle_drop(table);
         self.attempt.take_if(|it| it.table == table);
         let need = self.entries.get_mut(table).and_then(|entry| entry.need.take());
         self.is_changed |= need.is_some();
@@ -501,6 +554,7 @@ impl Repairs {
         let is_complete = outcome.inspect_err(|error| self.fail(error)) == Ok(true);
         let Some(attempt) = &mut self.attempt else { return Vec::new() };
         if attempt.stage == Stage::Started {
+            self.writers.add(&attempt.topic, &attempt.table, Writer::Keyed);
             rows.insert(0, attempt.marker(Phase::Begin));
         }
         rows.extend(is_complete.then(|| attempt.marker(Phase::End)));
@@ -518,6 +572,7 @@ impl Repairs {
         if let Some(attempt) = self.attempt.take_if(|it| it.spool.is_empty()) {
             tracing::info!(table = attempt.table, id = attempt.id, "the repair is complete");
             let entry = self.entries.entry(attempt.table.clone()).or_default();
+            self.completed = Some((attempt.table.clone(), entry.clone()));
             (entry.need, entry.ended_id) = (None, Some(attempt.id));
             (entry.attempts, entry.streak) = (0, entry.streak.saturating_add(1));
             let pause = pause_ms(entry.streak, MAX_STREAK_PAUSE_MS);

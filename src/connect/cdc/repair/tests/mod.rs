@@ -334,6 +334,82 @@ fn a_gap_that_no_complete_snapshot_can_repair_is_a_loss() {
     assert_eq!(problems(&mut repairs), ["gap.d.partial"]);
 }
 
+/// Does what the runtime does with a record that its converter rejects.
+fn reject(repairs: &mut Repairs, topic: &str) -> Result<Vec<Arc<str>>> {
+    repairs.outputs.reject(topic.into(), Error::data("incompatible ".repeat(100)));
+    repairs.handle_rejections()
+}
+
+#[test]
+fn a_rejected_record_withholds_only_its_table_and_the_problem_names_the_remedy() {
+    let mut repairs = start(&settings(""), None, 1);
+    for table in TABLES {
+        repairs.handle_record(table, &format!("p.{table}").into(), true);
+    }
+    assert_eq!(reject(&mut repairs, "p.d.a"), Ok(vec!["p.d.a".into()]));
+    assert!(repairs.due().is_empty(), "the repair waits until its need is committed");
+    let restarted = start(&settings(""), Some(&offset(&mut repairs)), 2);
+    assert_eq!(TABLES.map(|table| restarted.drops(table, None)), [true, false]);
+    let problem = &repairs.report.problems()["repair.d.a"];
+    for part in ["copies of d.a", "because incompatible", REJECTION_ADVICE, "connect restart shop"]
+    {
+        assert!(problem.contains(part), "{problem}");
+    }
+}
+
+#[test]
+fn a_rejected_record_that_no_repair_can_replace_fails_the_task() {
+    for (keys, table, has_key, topic) in [
+        ("ottla.exact.copy=false", "d.a", true, "t"),
+        ("snapshot.mode=no_data", "d.a", true, "t"),
+        ("", "d.partial", true, "t"),
+        ("", "d.a", false, "t"),
+        ("", "d.a", true, "heartbeats"),
+    ] {
+        for is_dropped in [false, true] {
+            let mut repairs = start(&settings(keys), None, 1);
+            repairs.handle_record(table, &"t".into(), has_key);
+            if is_dropped {
+                repairs.handle_drop(table);
+            }
+            assert!(reject(&mut repairs, topic).is_err(), "{keys} {table} {has_key} {topic}");
+            assert!(repairs.outputs.next_rejection().is_some() && !repairs.is_pending(table));
+        }
+    }
+}
+
+#[test]
+fn a_rejection_that_arrives_after_the_drop_of_its_table_leaves_no_need() {
+    let mut repairs = start(&settings(""), None, 1);
+    repairs.handle_record("d.a", &"t".into(), true);
+    repairs.handle_drop("d.a");
+    assert!(reject(&mut repairs, "t").is_ok() && problems(&mut repairs).is_empty());
+    repairs.handle_record("d.a", &"t".into(), true);
+    assert!(reject(&mut repairs, "t").is_ok() && repairs.drops("d.a", None));
+}
+
+#[test]
+fn a_rejection_that_arrives_after_the_end_of_its_repair_fails_that_repair() {
+    let (mut repairs, mut now_ms, mut pauses) = (start(&settings(""), None, 1), 1, Vec::new());
+    repairs.report.set_past_problem("gap.d.a", "imported".to_owned());
+    assert!(repairs.handle_gap("d.a", "gap"));
+    for _ in 0..8 {
+        repair(&mut repairs, "d.a");
+        reject(&mut repairs, "d.a").unwrap();
+        let (stored, before_ms) = (offset(&mut repairs), now_ms);
+        assert!(!repairs.handle_commit(&stored));
+        while repairs.due().is_empty() {
+            now_ms += 1000;
+            repairs.handle_time(now_ms);
+        }
+        pauses.push((now_ms - before_ms) / 1000);
+    }
+    assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 64, 128]);
+    assert_eq!(problems(&mut repairs), ["gap.d.a", "repair.d.a"]);
+    let problem = &repairs.report.problems()["repair.d.a"];
+    assert!(problem.contains("1970-01-01T00:00:00Z, because gap"), "{problem}");
+}
+
 #[test]
 fn the_spool_and_the_problems_are_bounded() {
     let mut repairs = start(&settings(""), None, 1);

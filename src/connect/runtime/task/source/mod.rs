@@ -1,7 +1,8 @@
 //! Runs a source task as three concurrent stages: poll, convert and write.
 //!
 //! Batches pass through the stages whole and in order. A stage that fails closes its queues: the
-//! later stages commit the batches before the failure, and the earlier ones stop.
+//! later stages commit the batches before the failure, and the earlier ones stop. An exact capture
+//! can continue without the table of a [rejected record](rejections).
 //!
 //! Invariants: the plugin's `committed` receives only offsets whose commit was acknowledged. The
 //! losses that a batch has passed are stored before its offsets.
@@ -10,12 +11,13 @@ mod boundary;
 pub(super) mod offsets;
 pub(super) mod output;
 mod outputs;
+mod rejections;
 mod repairs;
 #[cfg(test)]
 mod tests;
 mod topics;
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::take, sync::Arc, time::Duration};
 
 use ottla_client::{Producer, TransactionConfig, TransactionalProducer};
 use ottla_connect_api::{
@@ -34,6 +36,7 @@ use self::{
     offsets::OffsetStore,
     output::{ClusterOutput, Output, Writer},
     outputs::Outputs,
+    rejections::Rejections,
     repairs::{Brackets, MarkerRouter, RoutedMarker},
     topics::Topics,
 };
@@ -78,7 +81,7 @@ pub(super) async fn run(run: &Arc<Run>, connector: &dyn SourceConnector) -> Resu
     let max_record_bytes = settings.producer.request_bytes;
     let start = async {
         let outputs = OutputTopics::default();
-        let Some((output, offsets)) =
+        let Some((output, rejections, offsets)) =
             connect(run, settings, boundary, is_transactional, &mut pipeline, &outputs).await?
         else {
             return Ok::<_, Error>(None);
@@ -86,14 +89,14 @@ pub(super) async fn run(run: &Arc<Run>, connector: &dyn SourceConnector) -> Resu
         let cluster = run.runtime.cluster_name().await?;
         let task =
             connector.start(cluster, TaskContext { outputs, ..run.context() }, offsets).await?;
-        Ok(Some((output, task)))
+        Ok(Some((output, rejections, task)))
     };
     let Some(started) = run.unless_interrupted(start).await else { return Ok(Exit::Interrupted) };
-    let Some((output, task)) = started? else { return Ok(Exit::Superseded) };
+    let Some((output, rejections, task)) = started? else { return Ok(Exit::Superseded) };
     // The first status shows what the start has found.
     run.store_losses().await?;
     run.report_started();
-    stream(run, task, pipeline, output, boundary, max_record_bytes).await?;
+    stream(run, task, pipeline, rejections, output, boundary, max_record_bytes).await?;
     Ok(Exit::Interrupted)
 }
 
@@ -107,7 +110,7 @@ async fn connect(
     is_transactional: bool,
     pipeline: &mut Pipeline,
     shared: &OutputTopics,
-) -> Result<Option<(ClusterOutput, SourceOffsets)>> {
+) -> Result<Option<(ClusterOutput, Rejections, SourceOffsets)>> {
     let (id, host) = (&run.reporter.id, &run.reporter.host);
     let client = run.prepared.clients.client(&format!("connector-producer-{id}")).await?;
     let mut store = OffsetStore::new(&run.runtime, &id.connector, run.config.raw(), &client);
@@ -137,12 +140,14 @@ async fn connect(
     let (losses, report) = (run.reporter.store.clone(), pipeline.report.clone());
     let brackets = Brackets::new(&id.connector, report.clone());
     let mut outputs = Outputs::load(client.clone(), losses, report, !offsets.is_empty()).await?;
+    let mut rejections = Rejections::default();
     if run.runtime.kind(run.config.raw())?.exact_capture(run.config.raw()).is_some() {
         let deleted = outputs.share(shared.clone()).await?;
         Box::pin(repairs::find_tables(run, pipeline, deleted, shared)).await?;
+        rejections = Rejections::for_capture(shared.clone(), client.clone());
     }
     let topics = Topics::new(client, &run.config, outputs)?;
-    Ok(Some((ClusterOutput::new(writer, topics, brackets, store), offsets)))
+    Ok(Some((ClusterOutput::new(writer, topics, brackets, store), rejections, offsets)))
 }
 
 /// Moves records from `task` to `output`, until the task is interrupted or a stage fails.
@@ -150,15 +155,22 @@ async fn stream(
     run: &Arc<Run>,
     mut task: Box<dyn SourceTask>,
     pipeline: Pipeline,
+    rejections: Rejections,
     output: impl Output,
     boundary: Boundary,
     max_record_bytes: usize,
 ) -> Result<()> {
     let (polled, to_convert) = mpsc::channel(1);
     let (converted, to_write) = mpsc::channel(QUEUE_BATCHES);
-    let acknowledged = Acknowledged::default();
-    let converter =
-        Spawned::new(convert(Arc::clone(run), pipeline, max_record_bytes, to_convert, converted));
+    let (acknowledged, outputs) = (Acknowledged::default(), rejections.outputs.clone());
+    let converter = Spawned::new(convert(
+        Arc::clone(run),
+        pipeline,
+        rejections,
+        max_record_bytes,
+        to_convert,
+        converted,
+    ));
     let writer =
         Spawned::new(write(Arc::clone(run), output, boundary, to_write, Arc::clone(&acknowledged)));
 
@@ -175,7 +187,7 @@ async fn stream(
             task.stop().await;
             rest.and(delivered)
         }
-        failed => rest.and(failed),
+        Err(error) => rest.and(Err(rejections::first_cause(&outputs, error))),
     }
 }
 
@@ -194,13 +206,14 @@ async fn poll(
 }
 
 async fn deliver(task: &mut dyn SourceTask, acknowledged: &Acknowledged) -> Result<()> {
-    let offsets = std::mem::take(&mut *acknowledged.lock());
+    let offsets = take(&mut *acknowledged.lock());
     if offsets.is_empty() { Ok(()) } else { task.committed(&offsets).await }
 }
 
 async fn convert(
     run: Arc<Run>,
     mut pipeline: Pipeline,
+    mut rejections: Rejections,
     max_record_bytes: usize,
     mut batches: mpsc::Receiver<SourceBatch>,
     converted: mpsc::Sender<Converted>,
@@ -208,18 +221,22 @@ async fn convert(
     let queue = Arc::new(Semaphore::new(QUEUE_BYTES));
     let mut router = MarkerRouter::default();
     let work = async {
+        // They collect several batches while a rejection awaits its confirmation.
+        let (mut records, mut bytes, mut offsets) = (Vec::new(), 0_usize, SourceOffsets::new());
         while let Some(batch) = batches.recv().await {
-            let SourceBatch { records: polled, bad_records, offsets, is_inside_transaction } =
-                batch;
-            for BadRecord { description, error } in bad_records {
+            rejections.confirm(&batch.withheld);
+            for BadRecord { description, error } in batch.bad_records {
                 let failure = Failure { stage: Stage::Poll, class: "", error };
                 pipeline
                     .tolerate(failure, &description, Some(SKIPPED_RECORD))
                     .map_err(with_advice)?;
             }
             let now_ms = run.runtime.0.environment.clock.wall_ms();
-            let (mut records, mut bytes) = (Vec::with_capacity(polled.len()), 0);
-            for mut record in polled {
+            records.reserve(batch.records.len());
+            for mut record in batch.records {
+                if rejections.discards(&record.topic) {
+                    continue;
+                }
                 let topic = Arc::clone(&record.topic);
                 if let Some(marker) = record.marker() {
                     let routed = router.route(&run, &mut pipeline, topic, marker).await?;
@@ -238,17 +255,28 @@ async fn convert(
                     Ok(None) => {}
                     Err(failure) => {
                         let record = format!("a record for '{topic}'");
-                        pipeline
-                            .tolerate(failure, &record, Some(SKIPPED_RECORD))
-                            .map_err(with_advice)?;
+                        if let Err(error) =
+                            pipeline.tolerate(failure, &record, Some(SKIPPED_RECORD))
+                        {
+                            Box::pin(rejections.reject(&run, &mut pipeline, topic, error)).await?;
+                        }
                     }
                 }
                 // Converters rarely wait, and the writer may be queued on this thread.
                 tokio::task::coop::consume_budget().await;
             }
-            let permits = u32::try_from(bytes.min(QUEUE_BYTES)).unwrap_or(u32::MAX);
+            offsets.extend(batch.offsets);
+            if rejections.awaits_confirmation() {
+                continue;
+            }
+            let permits = u32::try_from(take(&mut bytes).min(QUEUE_BYTES)).unwrap_or(u32::MAX);
             let _queued = Arc::clone(&queue).acquire_many_owned(permits).await.ok();
-            let batch = Converted { records, offsets, is_inside_transaction, _queued };
+            let batch = Converted {
+                records: take(&mut records),
+                offsets: take(&mut offsets),
+                is_inside_transaction: batch.is_inside_transaction,
+                _queued,
+            };
             if converted.send(batch).await.is_err() {
                 break;
             }

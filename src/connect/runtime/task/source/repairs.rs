@@ -88,6 +88,19 @@ async fn route_table(run: &Run, pipeline: &mut Pipeline, topic: &Arc<str>) -> Re
     Ok(pipeline.route_markers(topic, &topics_of(&tables)))
 }
 
+/// Like [`route_table`], but also [`Route::Mixed`] if another connector writes to the same topic.
+pub(super) async fn exclusive_route(
+    run: &Run,
+    pipeline: &mut Pipeline,
+    topic: &Arc<str>,
+) -> Result<Route> {
+    let (id, host) = (&run.reporter.id, &run.reporter.host);
+    Ok(match route_table(run, pipeline, topic).await? {
+        Route::To(routed) if host.other_source(id, &routed).is_some() => Route::Mixed,
+        route => route,
+    })
+}
+
 pub(super) fn is_truncate(Record { key, value, .. }: &Record) -> bool {
     let operation = || value.value.field(value.schema.as_deref(), "op");
     key.value.is_null() && operation().is_some_and(|(_, code)| code.as_str() == Some("t"))
@@ -99,12 +112,7 @@ pub(super) async fn mark_if_merged(
     pipeline: &mut Pipeline,
     truncate: &mut Record,
 ) -> Result<()> {
-    let is_merged = match route_table(run, pipeline, &truncate.topic).await? {
-        Route::To(routed) => run.reporter.host.other_source(&run.reporter.id, &routed).is_some(),
-        Route::Mixed => true,
-        Route::Dropped => false,
-    };
-    if is_merged {
+    if exclusive_route(run, pipeline, &truncate.topic).await? == Route::Mixed {
         truncate.headers.push(headers::merged());
     }
     Ok(())

@@ -121,16 +121,7 @@ impl Topics {
     /// a key. It creates a missing topic.
     pub(super) async fn keyless_partitions(&mut self, topic: &Arc<str>) -> Result<Option<i32>> {
         self.prepare(topic, None).await?;
-        let (resource, keys) = (Resource::Topic(topic.to_string()), ["cleanup.policy".to_owned()]);
-        let entries = match self.client.describe_configs(&resource, Some(&keys), false).await {
-            // A source needs no DescribeConfigs. If the topic is compacted, the write reports that.
-            Err(error) if error.wire() == Some(WireError::TopicAuthorizationFailed) => Vec::new(),
-            entries => entries.map_err(|error| {
-                client_error(&error).context(format!("cannot describe topic '{topic}'"))
-            })?,
-        };
-        let mut policies = entries.iter().filter_map(|entry| entry.value.as_deref());
-        let is_compacted = policies.any(|policy| policy.contains("compact"));
+        let is_compacted = is_compacted(&self.client, topic).await?;
         Ok(i32::try_from(self.partition_counts[topic]).ok().filter(|_| !is_compacted))
     }
 
@@ -202,6 +193,20 @@ impl Topics {
             sleep(Duration::from_millis(50)).await;
         }
     }
+}
+
+/// The topic must exist. False if the client may not describe it.
+pub(super) async fn is_compacted(client: &Client, topic: &str) -> Result<bool> {
+    let (resource, keys) = (Resource::Topic(topic.to_owned()), ["cleanup.policy".to_owned()]);
+    let entries = match client.describe_configs(&resource, Some(&keys), false).await {
+        // A source needs no DescribeConfigs. If the topic is compacted, the write reports that.
+        Err(error) if error.wire() == Some(WireError::TopicAuthorizationFailed) => Vec::new(),
+        entries => entries.map_err(|error| {
+            client_error(&error).context(format!("cannot describe topic '{topic}'"))
+        })?,
+    };
+    let mut policies = entries.iter().filter_map(|entry| entry.value.as_deref());
+    Ok(policies.any(|policy| policy.contains("compact")))
 }
 
 #[cfg(test)]

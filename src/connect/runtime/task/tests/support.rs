@@ -404,12 +404,7 @@ impl SourceTask for ListReader {
                 .map(|marker| Record::from_marker(&marker, self.topic.as_str().into()));
             let records = vec![marker.unwrap_or_else(|| record(&self.topic, &value))];
             let offsets = position(self.next);
-            Ok(SourceBatch {
-                records,
-                bad_records: Vec::new(),
-                offsets,
-                is_inside_transaction: false,
-            })
+            Ok(SourceBatch { records, offsets, ..SourceBatch::default() })
         })
     }
 

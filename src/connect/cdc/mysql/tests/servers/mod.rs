@@ -99,24 +99,31 @@ impl Fixture {
     }
 
     async fn try_start(&self) -> Result<Task> {
-        let report = self.reports.next();
-        let context =
-            TaskContext { report: report.clone(), pins: self.reports.pins(), ..self.context() };
+        self.try_start_with(&OutputTopics::default()).await
+    }
+
+    async fn try_start_with(&self, outputs: &OutputTopics) -> Result<Task> {
+        let (report, pins, outputs) = (self.reports.next(), self.reports.pins(), outputs.clone());
+        let context = TaskContext { report: report.clone(), pins, outputs, ..self.context() };
         Ok(Task(
             self.connector().start(String::new(), context, self.offsets.clone()).await?,
             report,
         ))
     }
 
-    /// The statements of other tests can delay a snapshot's lock.
     async fn start(&self) -> Task {
+        self.start_with(&OutputTopics::default()).await
+    }
+
+    /// The statements of other tests can delay a snapshot's lock.
+    async fn start_with(&self, outputs: &OutputTopics) -> Task {
         for _ in 0..10 {
-            match self.try_start().await {
+            match self.try_start_with(outputs).await {
                 Err(Error::Retriable(_)) => {}
                 result => return result.unwrap(),
             }
         }
-        self.try_start().await.unwrap()
+        self.try_start_with(outputs).await.unwrap()
     }
 
     fn offset(&mut self) -> &mut SourceOffset {

@@ -53,6 +53,33 @@ async fn a_gap_in_the_same_table_is_repaired_and_leaves_no_problem() {
 
 #[tokio::test]
 #[ignore = "needs MySQL or MariaDB"]
+async fn a_rejected_row_of_a_snapshot_is_followed_only_by_a_repair() {
+    for server in testing::servers() {
+        let sql = format!("{TABLES}; INSERT INTO a VALUES (2, 1), (3, 1), (4, 1)");
+        let mut db = Fixture::new(&server, &sql, &format!("{EXACT} max.batch.size=1")).await;
+        let outputs = OutputTopics::default();
+        let mut task = db.start_with(&outputs).await;
+        while !db.poll(&mut task).await.unwrap() {}
+        let topic = db.records.pop().unwrap().topic;
+        assert!(topic.ends_with(".a") && db.records.is_empty());
+        outputs.reject(topic.clone(), Error::data("incompatible"));
+        let batch = task.poll().await.unwrap();
+        assert_eq!((batch.withheld, batch.records), (vec![topic], Vec::new()));
+        assert!(batch.offsets.values().any(|offset| offset.contains_key("ottla_repairs")));
+        task.committed(&batch.offsets).await.unwrap();
+
+        db.sql("DELETE FROM a WHERE id = 11; UPDATE b SET n = 2").await;
+        db.await_begin(&mut task).await;
+        db.drain(&mut task).await;
+        let mut before_repair = db.records.iter().take_while(|record| record.marker().is_none());
+        assert!(before_repair.all(|record| record.topic.ends_with(".b")));
+        db.assert_copy("a").await;
+        db.assert_copy("b").await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
 async fn a_repair_waits_for_no_lock_on_another_table() {
     for server in testing::servers() {
         let mut db = Fixture::new(&server, TABLES, EXACT).await;

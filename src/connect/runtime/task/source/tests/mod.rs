@@ -1,1 +1,2 @@
+mod rejected;
 mod simulation;

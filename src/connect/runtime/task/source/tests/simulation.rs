@@ -80,12 +80,8 @@ impl SourceTask for Numbers {
             }
             self.1 = end;
             let is_inside_transaction = end % TRANSACTION != 0;
-            Ok(SourceBatch {
-                records,
-                bad_records: Vec::new(),
-                offsets: position(end),
-                is_inside_transaction,
-            })
+            let offsets = position(end);
+            Ok(SourceBatch { records, offsets, is_inside_transaction, ..SourceBatch::default() })
         })
     }
 
@@ -126,32 +122,39 @@ impl Output for Transaction {
     async fn close(&mut self) {}
 }
 
-/// Runs a task until it fails, stops or crashes.
-async fn incarnation(world: &Shared, boundary: Boundary) {
-    let probe = Probe::default();
+/// A run with these further keys, and the sender of its commands.
+pub(super) async fn new_run(
+    keys: &str,
+    probe: Probe,
+    store: Option<Arc<dyn LossStore>>,
+) -> (Arc<Run>, watch::Sender<Command>) {
     let runtime = support::runtime(&[], "group", &probe);
-    let stored =
-        StoredConfig { properties: raw("connector.class=ListSource"), ..Default::default() };
+    let properties = raw(&format!("connector.class=ListSource {keys}"));
+    let stored = StoredConfig { properties, ..Default::default() };
     let prepared = runtime.0.preparer.prepare("c", &stored).await.unwrap();
     let (stop, commands) = watch::channel(Command::Run);
-    let run = Arc::new(Run {
+    let id = TaskId { connector: "c".into(), task: 0 };
+    let run = Run {
         config: runtime.parse("c", prepared.config.clone()).unwrap().1,
-        reporter: Arc::new(Reporter::new(
-            TaskId { connector: "c".into(), task: 0 },
-            Arc::new(probe),
-            Some(Arc::new(world.clone())),
-        )),
+        reporter: Arc::new(Reporter::new(id, Arc::new(probe), store)),
         runtime,
         prepared,
         commands,
         started: Instant::now(),
         is_first: true,
         is_retry: false,
-    });
+    };
+    (Arc::new(run), stop)
+}
+
+/// Runs a task until it fails, stops or crashes.
+async fn incarnation(world: &Shared, boundary: Boundary) {
+    let (run, stop) = new_run("", Probe::default(), Some(Arc::new(world.clone()))).await;
     let task = Box::new(Numbers(world.clone(), world.0.lock().offset, Report::default()));
     run.reporter.watch(Some(task.2.clone()));
     let output = Transaction(world.clone(), Vec::new());
-    let stream = stream(&run, task, Pipeline::new(&run).unwrap(), output, boundary, 1000);
+    let pipeline = Pipeline::new(&run).unwrap();
+    let stream = stream(&run, task, pipeline, Rejections::default(), output, boundary, 1000);
     let [stop_after, crash_after] =
         [(); 2].map(|()| Duration::from_millis(world.0.lock().random.random_range(0..800)));
     let _stopper = Spawned::new(async move {
