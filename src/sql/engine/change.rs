@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use ottla_core::security::{Operation, random_bytes};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::MutexGuard,
+    time::{Instant, sleep, timeout},
+};
 use tracing::info;
 
 use super::{
@@ -15,6 +18,7 @@ use super::{
     reconciler,
     session::Origin,
     state::{State, noun, unknown_query},
+    topic_notes::Note,
     topics, within,
 };
 use crate::{
@@ -40,6 +44,7 @@ pub(super) struct Decision {
     /// The start offsets of the query that the action creates or resumes.
     pub(super) offsets: Option<StartOffsets>,
     pub(super) accepted: Accepted,
+    pub(super) note: Option<Note>,
 }
 
 impl Decision {
@@ -49,7 +54,7 @@ impl Decision {
     }
 
     fn with_id(id: String, message: String) -> Self {
-        Self { id, message, action: None, offsets: None, accepted: Accepted::default() }
+        Self { id, message, action: None, offsets: None, accepted: Accepted::default(), note: None }
     }
 
     pub(super) fn with(self, action: Action) -> Self {
@@ -58,6 +63,12 @@ impl Decision {
 }
 
 impl Shared {
+    /// Waits until this server decides and writes no other command.
+    pub(super) async fn lock_deciding(&self) -> Result<MutexGuard<'_, ()>> {
+        let lock = async { Ok(self.deciding.lock().await) };
+        within(QUEUE_TIMEOUT, "waiting for other statements", lock).await
+    }
+
     /// Appends the command that follows `state`, and waits until this server has read it. The inner
     /// error is a conflict. `attempt` is cleared if the command may have been written.
     pub(super) async fn commit(
@@ -67,7 +78,7 @@ impl Shared {
         decision: Decision,
         attempt: &mut Option<Attempt>,
     ) -> Result<Result<CommandStatus, Error>> {
-        let Decision { id, message, action, offsets, accepted } = decision;
+        let Decision { id, message, action, offsets, accepted, note } = decision;
         let Some(action) = action else {
             return Ok(Ok(unwritten(state, id, message)));
         };
@@ -77,7 +88,8 @@ impl Shared {
         if !matches!(action, Action::Derive(_) | Action::Insert(_)) {
             user.groups = Vec::new();
         }
-        let command = Command { version: VERSION, sequence, user, id, message, action, accepted };
+        let command =
+            Command { version: VERSION, sequence, user, id, message, action, accepted, note };
         let now_ms = self.options.clock.wall_ms();
         match self.commands.append(&command, offsets.as_ref(), now_ms).await? {
             Appended::Conflict(cause) => Ok(Err(cause)),
@@ -120,8 +132,7 @@ impl Session {
             }
             _ => 0,
         };
-        let lock = async { Ok(self.shared.deciding.lock().await) };
-        let _deciding = within(QUEUE_TIMEOUT, "waiting for other statements", lock).await?;
+        let _deciding = self.shared.lock_deciding().await?;
         let mut failed = Vec::new();
         let committed = self.decide_and_commit(statement, origin, &mut failed).await;
         let latest = self.shared.commands.state();

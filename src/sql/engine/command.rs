@@ -11,7 +11,7 @@ use ottla_client::{ConsumedRecord, Header, Record};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-use super::{User, properties::Properties};
+use super::{User, properties::Properties, topic_notes::Note};
 use crate::{
     model::{
         Catalog, Error, Result, Source, SqlType,
@@ -41,6 +41,9 @@ pub(super) struct Command {
     /// The loss that a `Resume` of one query accepts. It is no action, which release 0.5.0 would reject.
     #[serde(default, skip_serializing_if = "Accepted::is_empty")]
     pub(super) accepted: Accepted,
+    /// Release 0.5.0 ignores this field too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) note: Option<Note>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use super::{
     properties::Properties,
     session::Origin,
     state::{PROCESSING_LOG, State, noun},
-    topics,
+    topic_notes, topics,
     with::{With, prefix},
 };
 use crate::{
@@ -67,6 +67,7 @@ impl Session {
         check_source(&source, &with)?;
         let action = Action::Declare(source.clone());
         state.check(&action)?;
+        let note = topic_notes::decide(&self.access, state, &source, None).await?;
         let replaces = state.catalog.sources.contains_key(&source.name);
         if layout.is_none() {
             self.check_not_internal(&topic)?;
@@ -81,7 +82,8 @@ impl Session {
             SourceKind::Stream => "Stream created",
             SourceKind::Table => "Table created",
         };
-        Ok(Decision::new(noun(source.kind), &source.name, "create", message.into()).with(action))
+        let decision = Decision::new(noun(source.kind), &source.name, "create", message.into());
+        Ok(Decision { note, ..decision.with(action) })
     }
 
     pub(super) async fn alter(

@@ -15,6 +15,7 @@ use super::{
     reconciler,
     session::Origin,
     state::{State, noun},
+    topic_notes,
     topics::{self, Layout},
     with::{With, column_list, prefix},
 };
@@ -154,6 +155,8 @@ impl Session {
             Some(topic) => topics::validate(&self.access, topic).await?,
             None => self.access.require(Operation::Write, &definition.sink.topic).await?,
         }
+        let note =
+            topic_notes::decide(&self.access, state, &definition.sink, Some(&definition)).await?;
         let registry = self.registry();
         choose_copying(&mut definition, query, replaced)?;
         let origins = Box::pin(registry.origins(&definition.sources[0], &definition.sink)).await?;
@@ -174,7 +177,7 @@ impl Session {
         registry.register_sink(&definition.sink, &origins, false).await?;
         let message = format!("Created query with ID {}", definition.id);
         let decision = Decision::new(noun(create.kind), &create.name.text, "create", message);
-        Ok(Decision { offsets, ..decision.with(Action::Derive(definition)) })
+        Ok(Decision { offsets, note, ..decision.with(Action::Derive(definition)) })
     }
 
     pub(super) async fn insert_into(
@@ -198,11 +201,13 @@ impl Session {
         let mut definition = definition(id, &inputs, sink, origin, &self.properties());
         state.check(&Action::Insert(definition.clone()))?;
         self.check_capacity(state)?;
+        let note =
+            topic_notes::decide(&self.access, state, &definition.sink, Some(&definition)).await?;
         choose_copying(&mut definition, query, None)?;
         let offsets = Some(self.prepare(state, &mut definition, is_id_stated, attempt).await?);
         let message = format!("Created query with ID {}", definition.id);
         let decision = Decision::new("stream", &target.text, "create", message);
-        Ok(Decision { offsets, ..decision.with(Action::Insert(definition)) })
+        Ok(Decision { offsets, note, ..decision.with(Action::Insert(definition)) })
     }
 
     /// Creates a new query's internal topics and sets its start. It sets `attempt` first.

@@ -4,14 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use ottla_client::{Producer, Receipt, Record, retrying};
-use ottla_core::{base::Clock, security::Operation};
+use ottla_core::security::Operation;
 use tokio::time::Instant;
 
 use super::{
-    Session,
+    Session, Shared,
     access::{Access, Needs},
     client_error,
     state::State,
+    topic_notes,
     transient::Slot,
     with::identifier,
 };
@@ -38,7 +39,7 @@ pub(crate) struct Inserter {
     encoder: Encoder,
     producer: Arc<Producer>,
     access: Arc<Access>,
-    clock: Arc<dyn Clock>,
+    shared: Arc<Shared>,
     /// An insert stream counts as a push query.
     _slot: Option<Slot>,
 }
@@ -166,7 +167,7 @@ impl Session {
             encoder: Encoder::new(Arc::clone(&source), &self.registry())?,
             producer: self.access.producer(topic, view.id),
             access: Arc::clone(&self.access),
-            clock: Arc::clone(&self.shared.options.clock),
+            shared: Arc::clone(&self.shared),
             _slot: None,
             columns,
             source,
@@ -193,7 +194,7 @@ impl Inserter {
                 return Err(Error::statement("ROWTIME cannot be negative"));
             }
             Some(Value::Bigint(ms)) => ms,
-            _ => self.clock.wall_ms(),
+            _ => self.shared.options.clock.wall_ms(),
         };
         let values = row.split_off(self.source.keys.len().min(row.len()));
         let null_key = self.source.keys.iter().zip(&row).find(|(_, value)| value.is_null());
@@ -210,6 +211,9 @@ impl Inserter {
     }
 
     async fn produce(&mut self, record: Record) -> Result<Pending> {
+        // An insert stream can be older than the query that writes its topic.
+        let noted = topic_notes::share(&self.shared, &self.source.topic).await;
+        noted.map_err(|error| error.context(action(&self.source)))?;
         let sent = self.producer.send(&self.source.topic, None, record).await;
         Ok(Pending {
             receipt: sent.map_err(|error| client_error(&error).context(action(&self.source)))?,

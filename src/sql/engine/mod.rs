@@ -37,6 +37,7 @@ mod subjects;
 #[cfg(test)]
 pub(crate) mod tests;
 mod threads;
+mod topic_notes;
 mod topics;
 mod transient;
 mod with;

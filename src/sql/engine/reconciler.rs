@@ -10,6 +10,7 @@ use super::{
     command::Definition,
     properties::Properties,
     state::{State, StoredQuery},
+    topic_notes::QueryCatalog,
 };
 use crate::{
     model::{Result, SourceKind},
@@ -30,7 +31,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut current: Arc<State>) {
     }
 }
 
-pub(super) async fn reconcile(shared: &Shared, old: &State, new: &State) {
+pub(super) async fn reconcile(shared: &Arc<Shared>, old: &State, new: &State) {
     let runtime = &shared.options.runtime;
     for (id, query) in &old.queries {
         if new.queries.get(id).is_none_or(|next| next.created != query.created) {
@@ -55,7 +56,7 @@ pub(super) async fn reconcile(shared: &Shared, old: &State, new: &State) {
     shared.reconciled.send_replace(new.next_sequence);
 }
 
-async fn start(shared: &Shared, id: &str, query: &StoredQuery) {
+async fn start(shared: &Arc<Shared>, id: &str, query: &StoredQuery) {
     let runtime = &shared.options.runtime;
     let planning = async { plan(shared, &query.definition, &query.owner, query.is_trusted) };
     match shared.threads.run(Box::pin(planning)).await {
@@ -75,7 +76,7 @@ async fn start(shared: &Shared, id: &str, query: &StoredQuery) {
 
 /// The query that the runtime runs for `definition`.
 pub(super) fn plan(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     definition: &Definition,
     owner: &User,
     is_trusted: bool,
@@ -89,12 +90,12 @@ pub(super) fn plan(
     }
     let reads = definition.sources.iter().map(|source| source.topic.clone()).collect();
     let needs = Needs { reads, writes: Some(definition.sink.topic.clone()) };
-    let (states, topic) = (shared.commands.subscribe(), sink.topic.clone());
+    let (id, topic) = (definition.id.clone(), sink.topic.clone());
     Ok(PersistentQuery {
         id: definition.id.clone(),
         topology,
         sink: Arc::new(sink),
-        shares_sink: Arc::new(move || states.borrow().shared_topics.contains(&topic)),
+        sink_catalog: Arc::new(QueryCatalog { shared: Arc::downgrade(shared), id, topic }),
         settings: Properties::stored(definition.properties.clone()).query_settings(),
         owner: Arc::new(QueryOwner {
             users: Arc::clone(&shared.users),

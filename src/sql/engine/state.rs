@@ -17,6 +17,7 @@ use std::{
 use super::{
     CommandStatus, User,
     command::{Action, Command, Definition},
+    topic_notes::{self, Note},
 };
 use crate::{
     model::{
@@ -39,9 +40,11 @@ pub(super) struct State {
     /// The sources that were created with `AS SELECT`.
     pub(super) derived: BTreeSet<String>,
     pub(super) queries: BTreeMap<String, StoredQuery>,
-    /// The topics that an `INSERT INTO` or several queries have written, until their last source is
-    /// dropped.
+    /// The topics that an `INSERT` or several queries have written, or that had records before
+    /// their query, until their last source is dropped.
     pub(super) shared_topics: BTreeSet<String>,
+    /// The topics that [keep deleted rows](topic_notes), until a statement finds them empty.
+    pub(super) stale_topics: BTreeSet<String>,
     /// The terminated incarnations of each query ID.
     pub(super) terminated: BTreeMap<String, Vec<Option<Incarnation>>>,
     /// Stays true after a `DROP`, so that a restart does not declare the stream again.
@@ -160,7 +163,7 @@ impl State {
     /// Applies the next command, and ignores one that was decided from an older state.
     pub(super) fn apply(&mut self, command: Command, is_trusted: bool) -> Result<()> {
         let status = command.status();
-        let Command { sequence, user, action, accepted, .. } = command;
+        let Command { sequence, user, action, accepted, note, .. } = command;
         if sequence < self.next_sequence {
             return Ok(());
         }
@@ -227,6 +230,14 @@ impl State {
                 }
             }
         }
+        match note {
+            Some(Note::Shared(topic)) => _ = self.shared_topics.insert(topic),
+            Some(Note::Stale(topic)) => _ = self.stale_topics.insert(topic),
+            Some(Note::Empty(topic)) => _ = self.stale_topics.remove(&topic),
+            None => {}
+        }
+        let definitions = self.queries.values().map(|query| &*query.definition);
+        topic_notes::spread(&mut self.stale_topics, definitions);
         if self.history.len() == HISTORY {
             self.history.pop_front();
         }

@@ -6,7 +6,9 @@ use kafka_protocol::{
     messages::{MetadataRequest, TopicName, metadata_request::MetadataRequestTopic},
     protocol::StrBytes,
 };
-use ottla_client::{Client, Lane, NewTopic, Resource, Target, WireError, retrying};
+use ottla_client::{
+    Client, Lane, NewTopic, OffsetSpec, Partition, Resource, Target, WireError, retrying,
+};
 use tokio::time::sleep;
 
 use super::{access::Access, client_error, with::With, within};
@@ -127,6 +129,20 @@ pub(super) async fn check_existing(
         }
     }
     Ok(())
+}
+
+/// Whether the topic exists and has a record, committed or not.
+pub(super) async fn has_records(access: &Access, topic: &str) -> Result<bool> {
+    let Some(layout) = access.topic(topic).await? else { return Ok(false) };
+    let mut offsets = Vec::new();
+    for spec in [OffsetSpec::Earliest, OffsetSpec::Latest] {
+        let specs =
+            Vec::from_iter((0..layout.partitions()).map(|at| (Partition::new(topic, at), spec)));
+        offsets.push(access.client.list_offsets(&specs).await.map_err(|error| {
+            client_error(&error).context(format!("cannot list the offsets of topic '{topic}'"))
+        })?);
+    }
+    Ok(offsets[0] != offsets[1])
 }
 
 /// A topic's retention, and whether it is set on the topic. `None` if the user cannot read it.

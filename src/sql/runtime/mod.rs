@@ -67,8 +67,8 @@ pub(crate) use self::{
     processing_log::PROCESSING_LOG_COLUMNS,
     query::{
         Accepted, Failure, Incarnation, OffsetReset, Owner, PartitionProgress, PersistentQuery,
-        PullQuery, PushQuery, QuerySettings, QueryState, QueryStatus, StageProgress, Start,
-        StartOffsets, TaskId,
+        PullQuery, PushQuery, QuerySettings, QueryState, QueryStatus, SinkCatalog, StageProgress,
+        Start, StartOffsets, TaskId,
     },
     statistics::{Errors, Meter, SharedStatistics, Statistics},
     transient::{causes::ErrorReport, events::Events},

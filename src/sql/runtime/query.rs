@@ -24,6 +24,20 @@ pub(crate) trait Owner: Send + Sync {
     fn subject_rights(&self) -> Arc<dyn SubjectRights>;
 }
 
+/// What the catalog knows about a persistent query's sink. It can change at any time.
+#[async_trait]
+pub(crate) trait SinkCatalog: Send + Sync {
+    /// Whether the sink's topic can have records that the query has not written.
+    fn is_shared(&self) -> bool;
+
+    /// Whether an earlier definition of the query can have written to the sink.
+    fn was_replaced(&self) -> bool;
+
+    /// Stores that the sink keeps deleted rows, so that no statement creates a table on it or on a
+    /// stream that is derived from it. If such a table exists, it only returns that table's name.
+    async fn mark_stale(&self) -> Result<Option<String>>;
+}
+
 /// `auto.offset.reset`. It applies to streams, because tables always start at the earliest offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OffsetReset {
@@ -64,8 +78,7 @@ pub(crate) struct PersistentQuery {
     pub id: String,
     pub topology: Topology,
     pub sink: Arc<Source>,
-    /// Whether the sink's topic can have the records of another query. It can change at any time.
-    pub shares_sink: Arc<dyn Fn() -> bool + Send + Sync>,
+    pub sink_catalog: Arc<dyn SinkCatalog>,
     pub settings: QuerySettings,
     pub owner: Arc<dyn Owner>,
 }

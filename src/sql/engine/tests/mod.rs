@@ -12,6 +12,7 @@ use super::{
     declare::{check_source, stated_source, wrap},
     properties::Properties,
     state::State,
+    topic_notes::Note,
     with::With,
 };
 use crate::{
@@ -52,7 +53,16 @@ fn query(id: &str, from: &str, sink: &str) -> Definition {
 
 fn command(sequence: u64, action: Action) -> Command {
     let (id, message, accepted) = ("id".to_owned(), "done".to_owned(), Default::default());
-    Command { version: VERSION, sequence, user: User::anonymous(), id, message, action, accepted }
+    Command {
+        version: VERSION,
+        sequence,
+        user: User::anonymous(),
+        id,
+        message,
+        action,
+        accepted,
+        note: None,
+    }
 }
 
 fn consumed(Record { key, value, headers, timestamp_ms }: Record) -> ConsumedRecord {
@@ -105,6 +115,39 @@ fn the_bytes_of_every_action_are_pinned() {
         assert_eq!(record.key.as_deref(), Some(&b"7"[..]));
         assert_eq!(str::from_utf8(record.value.as_ref().unwrap()).unwrap(), expected);
         assert_eq!(codec.decode(&consumed(record)).unwrap(), (command, true));
+    }
+}
+
+#[test]
+fn the_bytes_of_every_note_are_pinned() {
+    let codec = Codec::new("s_", &[]);
+    for (note, json) in [
+        (Note::Shared("t".into()), r#"{"shared":"t"}"#),
+        (Note::Stale("t".into()), r#"{"stale":"t"}"#),
+        (Note::Empty("t".into()), r#"{"empty":"t"}"#),
+    ] {
+        let command = Command { note: Some(note), ..command(7, Action::Resume(Vec::new())) };
+        let record = codec.encode(&command, 0).unwrap();
+        let text = str::from_utf8(record.value.as_ref().unwrap()).unwrap();
+        assert!(text.ends_with(&format!(r#""action":{{"resume":[]}},"note":{json}}}"#)), "{text}");
+        assert_eq!(codec.decode(&consumed(record)).unwrap(), (command, true));
+    }
+}
+
+#[test]
+fn the_streams_that_are_derived_from_a_stale_topic_stay_stale() {
+    let (mut state, nothing) = (State::default(), || Action::Resume(Vec::new()));
+    for (action, note, expected) in [
+        (Action::Derive(query("Q1", "C", "D")), None, ""),
+        (Action::Derive(query("Q2", "B", "C")), None, ""),
+        (Action::Derive(query("Q3", "A", "B")), None, ""),
+        (nothing(), Some(Note::Stale("b".into())), "bcd"),
+        (Action::Insert(query("Q4", "D", "E")), None, "bcde"),
+        (Action::Drop("C".into()), None, "bcde"),
+        (nothing(), Some(Note::Empty("c".into())), "bde"),
+    ] {
+        state.apply(Command { note, ..command(state.next_sequence, action) }, true).unwrap();
+        assert_eq!(String::from_iter(state.stale_topics.iter().cloned()), expected);
     }
 }
 

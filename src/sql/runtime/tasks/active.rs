@@ -111,7 +111,8 @@ impl Environment<'_> {
             },
         };
         let (outbox, clock) = (Arc::clone(&self.outbox), Arc::clone(&shared.clock));
-        Ok(TopicOutput { route, topic, outbox, clock, produced: Traffic::default() })
+        let relay = Relay::new(self);
+        Ok(TopicOutput { route, topic, outbox, clock, relay, produced: Traffic::default() })
     }
 }
 

@@ -329,12 +329,11 @@ impl Input {
                         }
                         None => Relayed::Process,
                     };
-                    if relayed == Relayed::Skip {
-                        continue;
-                    }
-                    let event = match event {
-                        Ok(event) => event,
-                        Err(rejected) => {
+                    let event = match (relayed, event) {
+                        (Relayed::Skip, _) => continue,
+                        (Relayed::PassOn(marker), _) => marker.to_event(record.timestamp_ms),
+                        (_, Ok(event)) => event,
+                        (_, Err(rejected)) => {
                             let Some(removal) = worker.wait(decoder.removal(record, partitions))?
                             else {
                                 log.reject(&rejected);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ottla_client::{Client, Record, Resource, WireError};
 use ottla_core::base::Clock;
 
-use super::{shuffle::Partitioner, task::Destination};
+use super::{relay::Relay, shuffle::Partitioner, task::Destination};
 use crate::{
     encoding,
     format::Encoder,
@@ -27,7 +27,7 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::runtime) struct SinkLimits {
     pub(in crate::runtime) max_batch_bytes: usize,
-    is_compacted: bool,
+    pub(super) is_compacted: bool,
     before_max_ms: i64,
     after_max_ms: i64,
 }
@@ -86,6 +86,8 @@ pub(in crate::runtime) struct TopicOutput {
     pub(in crate::runtime) topic: Topic,
     pub(in crate::runtime) outbox: Arc<Outbox>,
     pub(in crate::runtime) clock: Arc<dyn Clock>,
+    /// Learns of each result that the sink does not receive.
+    pub(in crate::runtime) relay: Option<Relay>,
     /// The records written to the sink. The owner resets it.
     pub(in crate::runtime) produced: Traffic,
 }
@@ -111,15 +113,21 @@ impl Destination for TopicOutput {
                     match record.as_ref().map(|record| (record, limits.violation(record, now_ms))) {
                         Err(rejected) => log.reject(rejected),
                         Ok((_, Some(cause))) => reject(cause),
-                        Ok((record, None)) => records.push((
-                            encoder
-                                .partition_at(index, record, topic.partitions)
-                                .unwrap_or(*default_partition),
-                            record.key.as_deref(),
-                            record.value.as_deref(),
-                            record.timestamp_ms,
-                            &record.headers[..],
-                        )),
+                        Ok((record, None)) => {
+                            records.push((
+                                encoder
+                                    .partition_at(index, record, topic.partitions)
+                                    .unwrap_or(*default_partition),
+                                record.key.as_deref(),
+                                record.value.as_deref(),
+                                record.timestamp_ms,
+                                &record.headers[..],
+                            ));
+                            continue;
+                        }
+                    }
+                    if let Some(relay) = &self.relay {
+                        relay.handle_rejected(&events[index].0.headers, log, worker)?;
                     }
                 }
                 let parts = records.iter().flat_map(|(_, key, value, ..)| key.iter().chain(value));

@@ -304,7 +304,8 @@ impl<D: Destination> Runner<D> {
             && let Some(index) = self.choose(&heads, now)
         {
             if let Some((removal, timestamp_ms)) = self.inputs[index].removal() {
-                // A sweep reads the store, so the earlier events must be processed first.
+                // A sweep reads the store and a marker keeps its place, so the earlier events must
+                // be processed first.
                 if events.is_empty() {
                     let stream_ms = heads.iter().filter_map(Head::stream_ms).min();
                     for event in self.remove(index, removal, timestamp_ms, worker)? {
@@ -335,6 +336,10 @@ impl<D: Destination> Runner<D> {
         timestamp_ms: i64,
         worker: &mut Worker,
     ) -> Result<Vec<Event>> {
+        if let Some(relay) = self.relay.as_ref().filter(|relay| relay.passes_markers) {
+            let (headers, _) = self.inputs[index].pop().unwrap_or_default();
+            return relay.pass_on(&headers, timestamp_ms, worker).map(|()| Vec::new());
+        }
         match (&mut self.sweeps[index], &mut self.store) {
             (Some(sweep), Some(store)) if removal != Removal::UnorderedTruncate => {
                 if let Some(tombstones) = sweep.next(removal, timestamp_ms, store)? {

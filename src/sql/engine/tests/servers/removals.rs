@@ -1,6 +1,6 @@
 //! A table on a change topic loses the rows that a `TRUNCATE` or a capture's repair removes.
 
-use ottla_client::Record;
+use ottla_client::{ConfigChange, Record};
 use ottla_data::capture::{
     MERGED_HEADER, Marker,
     Phase::{self, Begin, End},
@@ -65,6 +65,17 @@ impl Server {
              = {rows}
              SELECT * FROM copy ORDER BY id;
              ~ {rows}"
+        );
+        self.check(&script).await;
+    }
+
+    /// Waits until the stream `name` has `records`, and checks that its table then fails.
+    async fn expect_notice(&self, name: &str, records: usize) {
+        let script = format!(
+            "SELECT COUNT(*) FROM {name};
+             ~ [{records}]
+             SELECT COUNT(*) FROM {name}_rows;
+             ! {NOT_PASSED_ON}"
         );
         self.check(&script).await;
     }
@@ -340,17 +351,145 @@ async fn a_table_on_any_other_result_of_a_stream_fails_at_a_removal() {
     }
 }
 
+/// Declares the table `name`, which compacts its topic if that is new.
+fn compacted(name: &str, topic: &str) -> String {
+    format!(
+        "CREATE TABLE {name} (id INT PRIMARY KEY, n INT) WITH (KAFKA_TOPIC='${topic}', \
+         FORMAT='JSON', PARTITIONS=1);"
+    )
+}
+
+const KEEPS_DELETED_ROWS: &str = "would keep deleted rows";
+
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
 async fn a_removal_that_a_compacted_copy_rejects_is_a_failed_record() {
     let server = Server::with_changes(1).await;
+    let [flat, early, late] = ["flat", "early", "late"].map(|it| compacted(&format!("t_{it}"), it));
     let script = format!(
-        "CREATE TABLE t (id INT PRIMARY KEY, n INT) WITH (KAFKA_TOPIC='$t', FORMAT='JSON', PARTITIONS=1);
-         CREATE STREAM flat WITH (KAFKA_TOPIC='$t') AS SELECT {ALL_CHANGES} WHERE id > 0;"
+        "{flat} DROP TABLE t_flat;
+         CREATE STREAM flat WITH (KAFKA_TOPIC='$flat') AS SELECT {ALL_CHANGES};"
     );
     server.check(&script).await;
     server.send(&[row(1, 1), marker(Begin, 1), marker(End, 1), row(2, 2)]).await;
-    server.check("SELECT COUNT(*) FROM t;\n~ [2]").await;
     assert_eq!(server.errors_of("CSAS_FLAT", 2).await, 1);
+
+    // The command topic has the note, so no server admits a table on these rows.
+    let other = Server::join(server.prefix.clone(), "key").await;
+    let script = format!(
+        "{flat}
+         ! table T_FLAT {KEEPS_DELETED_ROWS}
+         {early}
+         CREATE STREAM further WITH (KAFKA_TOPIC='$early') AS SELECT * FROM flat;
+         ! table T_EARLY {KEEPS_DELETED_ROWS}
+         CREATE STREAM further WITH (KAFKA_TOPIC='$late') AS SELECT * FROM flat;
+         {late}
+         ! table T_LATE {KEEPS_DELETED_ROWS}
+         SET 'ottla.sql.match.ksqldb'='true'; {flat}
+         SELECT COUNT(*) FROM t_flat;
+         ~ [2]
+         DROP TABLE t_flat; DROP STREAM further; DROP STREAM flat DELETE TOPIC; {flat}"
+    );
+    other.check(&script).await;
+    other.stop().await;
     server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_query_stops_at_a_removal_while_a_table_depends_on_its_compacted_result() {
+    for removal in [vec![truncate()], vec![marker(Begin, 2), marker(End, 2)]] {
+        let server = Server::with_changes(1).await;
+        let script = format!(
+            "{}
+             CREATE STREAM flat WITH (KAFKA_TOPIC='$flat') AS SELECT {ALL_CHANGES};
+             {}",
+            compacted("t", "flat"),
+            stream_copy("again", "* FROM flat")
+        );
+        server.check(&script).await;
+        // A repair of an empty topic removes nothing.
+        server.send(&[marker(Begin, 1), row(1, 1), marker(End, 1), row(2, 2)]).await;
+        server.check("SELECT COUNT(*) FROM again_rows;\n~ [2]").await;
+        server.send(&[removal, vec![row(3, 3)]].concat()).await;
+        server.expect_failure("CSAS_FLAT", &format!("AGAIN_ROWS {KEEPS_DELETED_ROWS}")).await;
+        server.check("SELECT COUNT(*) FROM flat;\n= [2]").await;
+
+        let topic = Resource::Topic(format!("{}flat", server.prefix));
+        let change = ConfigChange::Set("cleanup.policy".into(), "delete".into());
+        client("test").alter_configs(&topic, &[change], false).await.unwrap();
+        server.check("SELECT * FROM again_rows ORDER BY id;\n~ [3,3]").await;
+        server.check("SELECT * FROM t ORDER BY id;\n= [3,3]").await;
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_truncate_that_the_result_cannot_hold_becomes_a_notice() {
+    let server = Server::with_changes(1).await;
+    // The row of a TRUNCATE has a NULL, which this array cannot hold.
+    let script = "
+        CREATE STREAM flat WITH (KAFKA_TOPIC='$flat', VALUE_FORMAT='PROTOBUF') AS SELECT id, ARRAY[after->n] AS n FROM raw_changes;
+        CREATE TABLE flat_rows (id INT PRIMARY KEY, n ARRAY<INT>) WITH (KAFKA_TOPIC='$flat', KEY_FORMAT='JSON', VALUE_FORMAT='PROTOBUF');";
+    server.check(script).await;
+    server.send(&[row(1, 1), truncate(), row(2, 2)]).await;
+    server.expect_notice("flat", 2).await;
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_notice_passes_through_a_stream_without_a_key() {
+    let server = Server::with_changes(1).await;
+    let script = format!(
+        "CREATE STREAM bare (after STRUCT<n INT>) WITH (KAFKA_TOPIC='$s', FORMAT='CONNECT_JSON');
+         CREATE STREAM numbers AS SELECT after->n AS id, after->n AS n FROM bare;
+         {}",
+        stream_copy("keyed", "id, n FROM numbers PARTITION BY id")
+    );
+    server.check(&script).await;
+    server.send(&[row(1, 1), marker(Begin, 1), marker(End, 1), row(2, 2)]).await;
+    server.expect_notice("keyed", 2).await;
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_query_that_is_replaced_during_a_repair_finishes_it() {
+    let server = Server::with_changes(1).await;
+    server.check(&stream_copy("flat", ALL_CHANGES)).await;
+    server.send(&[row(1, 1), row(2, 2), marker(Begin, 1), row(3, 3)]).await;
+    let script = format!(
+        "SELECT COUNT(*) FROM flat_rows;
+         ~ [3]
+         PAUSE ALL;
+         CREATE OR REPLACE STREAM flat AS SELECT {ALL_CHANGES} WHERE id < 9;"
+    );
+    server.check(&script).await;
+    server.send(&[row(2, 4), row(9, 9), marker(End, 1)]).await;
+    server.check("RESUME ALL;\nSELECT * FROM flat_rows ORDER BY id;\n~ [2,4] [3,3]").await;
+    // The last marker follows the snapshot, so no reader sees the table without one of its rows.
+    let has_keys = server.consume("flat", 6).await.into_iter().map(|record| record.key.is_some());
+    assert_eq!(Vec::from_iter(has_keys), [true, true, false, true, true, false]);
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_removal_deletes_no_row_that_the_query_has_not_written() {
+    let (flat, values) = (stream_copy("flat", ALL_CHANGES), "(id, n) VALUES (7, 7);");
+    let own = "CREATE STREAM own (id INT KEY, n INT) WITH (KAFKA_TOPIC='$flat', FORMAT='JSON', \
+               PARTITIONS=1);";
+    for script in [
+        format!("{flat} INSERT INTO flat {values}"),
+        format!("{flat} INSERT INTO flat_rows {values}"),
+        format!("{own} INSERT INTO own {values} DROP STREAM own; {flat}"),
+    ] {
+        let server = Server::with_changes(1).await;
+        server.check(&script).await;
+        server.send(&[row(1, 1), marker(Begin, 1), marker(End, 1), row(2, 2)]).await;
+        server.expect_notice("flat", 3).await;
+        server.stop().await;
+    }
 }

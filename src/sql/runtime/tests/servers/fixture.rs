@@ -54,6 +54,24 @@ pub(super) async fn collect(mut events: Events) -> Result<Vec<Event>> {
     Ok(all)
 }
 
+/// A sink that only its query writes, and that no table reads.
+struct OwnSink;
+
+#[async_trait::async_trait]
+impl SinkCatalog for OwnSink {
+    fn is_shared(&self) -> bool {
+        false
+    }
+
+    fn was_replaced(&self) -> bool {
+        false
+    }
+
+    async fn mark_stale(&self) -> Result<Option<String>> {
+        Ok(None)
+    }
+}
+
 #[derive(Clone, Default)]
 pub(super) struct User(pub(super) Arc<AtomicBool>);
 
@@ -226,7 +244,7 @@ impl Service {
             id: "Q".into(),
             topology,
             sink: Arc::clone(sink),
-            shares_sink: Arc::new(|| false),
+            sink_catalog: Arc::new(OwnSink),
             settings: settings(),
             owner,
         }
