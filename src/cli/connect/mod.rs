@@ -14,6 +14,7 @@ mod offsets;
 mod report;
 mod resync;
 mod review;
+mod routing;
 mod tables;
 
 use clap::{Args, Subcommand};

@@ -21,6 +21,7 @@ use super::{
     mirror::held_tables,
     print_result,
     report::Status,
+    routing::routed_topic,
     tables::{self, Found},
 };
 use crate::common::{
@@ -57,8 +58,43 @@ struct Table {
     table: String,
     /// The database's own estimate, which is 0 if it has none.
     estimated_rows: u64,
-    topic: String,
+    /// After the capture's transforms. `None` if its config does not show the topic.
+    topic: Option<String>,
     sinks: Vec<String>,
+}
+
+impl Table {
+    /// `active` has the topics that the capture has written. A table without a known topic may be
+    /// in any of them.
+    fn new(found: &Found, config: &Config, active: &[String], sinks: &[Sink]) -> Self {
+        let topic = routed_topic(config, &found.topic);
+        let topics = topic.as_ref().map_or(active, std::slice::from_ref);
+        let readers = sinks.iter().filter(|sink| topics.iter().any(|topic| sink.reads(topic)));
+        let sinks = readers.map(|sink| sink.name.as_str().to_owned()).collect();
+        Self { table: found.name.clone(), estimated_rows: found.rows, topic, sinks }
+    }
+
+    /// Why the resync may not replace the table's copies. `routes` has each captured table with its
+    /// routed topic.
+    fn warning(&self, routes: &[(&str, Option<String>)]) -> Option<String> {
+        let table = &self.table;
+        let Some(topic) = &self.topic else {
+            return Some(format!(
+                "the transforms choose the topic of {table} at run time, so the plan lists the \
+                 sinks of all the capture's topics; if they route by the row or the time, the \
+                 resync removes no deleted row from a copy"
+            ));
+        };
+        let (other, _) = routes.iter().find(|(name, to)| name != table && *to == self.topic)?;
+        Some(format!(
+            "{table} shares the topic {topic} with {other}, so the resync removes no deleted row \
+             from a copy; give each table its own topic"
+        ))
+    }
+}
+
+fn routes<'a>(config: &Config, found: &'a [Found]) -> Vec<(&'a str, Option<String>)> {
+    found.iter().map(|table| (&*table.name, routed_topic(config, &table.topic))).collect()
 }
 
 pub(super) async fn run(
@@ -85,21 +121,17 @@ pub(super) async fn run(
         obstacle.iter().for_each(|obstacle| warn(&format!("{name} {obstacle}")));
     }
     let sinks = Sink::all(workers).await?;
-    // A transform may route a table to any topic of the capture.
-    let routed = match config.get("transforms").is_some_and(|it| !it.trim().is_empty()) {
+    let routes = routes(&config, &found);
+    let active = match routes.iter().any(|(_, topic)| topic.is_none()) {
         true => active_topics(capture, workers).await?,
         false => Vec::new(),
     };
-    let tables = Vec::from_iter(chosen.into_iter().map(|Found { name, topic, rows, .. }| {
-        let readers =
-            sinks.iter().filter(|sink| routed.iter().chain([topic]).any(|it| sink.reads(it)));
-        let sinks = readers.map(|sink| sink.name.as_str().to_owned()).collect();
-        Table { table: name.clone(), estimated_rows: *rows, topic: topic.clone(), sinks }
-    }));
+    let tables = Vec::from_iter(chosen.iter().map(|it| Table::new(it, &config, &active, &sinks)));
+    tables.iter().filter_map(|table| table.warning(&routes)).for_each(|warning| warn(&warning));
     if !out.is_json() {
         out.rows(&tables, &["table", "source-rows", "topic", "sinks"], |it| {
             let sinks = or_dash((!it.sinks.is_empty()).then(|| it.sinks.join(",")));
-            cells([&it.table, &estimate(it.estimated_rows), &it.topic, &sinks])
+            cells([&it.table, &estimate(it.estimated_rows), &or_dash(it.topic.as_ref()), &sinks])
         })?;
     }
     let document = |result| json!({ "name": capture.as_str(), "result": result, "tables": tables });
@@ -304,6 +336,36 @@ mod tests {
         assert_eq!((&*key, number), ("ottla.resync.a.t", (future + 1).to_string()));
         let (_, first) = request(&Config::new(), "a.t");
         assert_ne!(request(&config(&key, &first), "a.t").1, first);
+    }
+
+    #[test]
+    fn the_plan_has_the_routed_topic_and_only_its_sinks() {
+        let table = |name: &str| Found {
+            name: name.into(),
+            topic: format!("m.{name}"),
+            ..Found::default()
+        };
+        let found = ["a.t", "a.u", "b.u"].map(table);
+        let sinks = ["m.a.t", "t", "u"]
+            .map(|topic| Sink { name: topic.parse().unwrap(), config: config("topics", topic) });
+        let plan = |class: &str, table: &Found| {
+            let keys = [
+                ("", "r"),
+                (".r.type", class),
+                (".r.regex", r".*\.(.*)"),
+                (".r.replacement", "$1"),
+            ];
+            let config = Config::from(
+                keys.map(|(key, value)| (format!("transforms{key}"), value.to_owned())),
+            );
+            let planned = Table::new(table, &config, &["t", "u"].map(str::to_owned), &sinks);
+            let warning = planned.warning(&routes(&config, &found)).unwrap_or_default();
+            format!("{} {} {warning}", or_dash(planned.topic), planned.sinks.join(","))
+        };
+        assert_eq!(plan("ExtractNewRecordState", &found[0]), "m.a.t m.a.t ");
+        assert_eq!(plan("RegexRouter", &found[0]), "t t ");
+        assert!(plan("RegexRouter", &found[1]).starts_with("u u a.u shares the topic u with b.u"));
+        assert!(plan("TimestampRouter", &found[0]).starts_with("- t,u the transforms choose"));
     }
 
     #[test]
