@@ -77,6 +77,11 @@ impl Problem {
             && ["no effect", "ignored"].iter().any(|it| self.message.contains(it))
     }
 
+    /// Whether it warns that a pattern in one of these keys matches nothing that is captured.
+    fn is_unmatched(&self, keys: &[&str]) -> bool {
+        keys.contains(&&*self.name) && self.message.contains("matches no captured")
+    }
+
     fn line(&self) -> String {
         let (key, message) = (printable(&self.name), printable_lines(&self.message));
         if message.starts_with(&key) { message } else { format!("{key}: {message}") }
@@ -113,7 +118,7 @@ pub(super) async fn store(
     if exists && !may_replace {
         return Err(ConnectError::Exists(name.to_string()).into());
     }
-    let remarks = validate(client, name, &config, out).await?;
+    let remarks = validate(client, name, &config, &[], out).await?;
     let result = if dry_run {
         "valid"
     } else if exists {
@@ -149,7 +154,7 @@ pub(super) async fn update(
         }
     }
     config.extend(set.iter().cloned());
-    let remarks = validate(client, &name, &config, out).await?;
+    let remarks = validate(client, &name, &config, &[], out).await?;
     if !dry_run {
         // Unlike PUT, this keeps a concurrent change of another key.
         client.change(Method::PATCH, &path, Some(json!(changes))).await?;
@@ -170,10 +175,13 @@ pub(super) async fn show(
 }
 
 /// Prints the warnings. If there are errors, it fails, after printing them as JSON.
+///
+/// The patterns of the `matched` keys may name columns that are not captured, without a warning.
 pub(super) async fn validate(
     client: &ConnectClient,
     name: &Name,
     config: &Config,
+    matched: &[&str],
     out: &mut Out,
 ) -> Result<Remarks, Failure> {
     let class = config.get("connector.class").and_then(|class| class.parse::<Name>().ok());
@@ -183,7 +191,7 @@ pub(super) async fn validate(
         )
     })?;
     let path = class.plugin_path("/config/validate");
-    let Validation { configs, warnings, differences } =
+    let Validation { configs, mut warnings, differences } =
         match client.send(Method::PUT, &path, Some(json!(config))).await {
             Err(ConnectError::Rejected { message, .. })
                 if message.contains(UNKNOWN_CONNECTOR_CLASS) =>
@@ -192,6 +200,7 @@ pub(super) async fn validate(
             }
             validation => validation?,
         };
+    warnings.retain(|warning| !warning.is_unmatched(matched));
     warnings.iter().for_each(|warning| warn_text(&warning.line()));
     let mut errors = Vec::new();
     for KeyErrors { name, errors: messages } in configs.into_iter().filter_map(|it| it.value) {

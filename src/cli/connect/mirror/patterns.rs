@@ -25,6 +25,7 @@ const TOPICS_REGEX: &str = "topics.regex";
 /// How long the sink takes to find a new table's topic.
 const DISCOVERY: (&str, &str) = ("consumer.override.metadata.max.age.ms", "5000");
 const ANY: &str = ".*";
+const COLUMN_LISTS: [&str; 2] = ["column.exclude.list", "column.include.list"];
 
 /// `schema.table`, in whose table a `*` stands for any characters.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,6 +124,38 @@ pub(super) fn exclude(capture: &mut Connector, table: &str) {
     capture.append(EXCLUDED, &database::pattern(table));
 }
 
+/// The column lists in which each entry matches a column, if the excluded tables count too. The
+/// worker takes an entry for an excluded table for a misspelling, but `--table` can add that table,
+/// and its column must then be hidden. A sink has no such list.
+pub(super) async fn matched_column_lists(
+    capture: &Connector,
+    workers: &ConnectClient,
+) -> Result<Vec<&'static str>, ConnectError> {
+    if excluded(capture).is_empty() || COLUMN_LISTS.iter().all(|key| capture.text(key).is_empty()) {
+        return Ok(Vec::new());
+    }
+    let mut probe = capture.clone();
+    for table in excluded(capture) {
+        probe.remove(EXCLUDED, &database::pattern(&table));
+    }
+    match probe.tables(workers).await {
+        // A table may be excluded because the worker cannot describe it.
+        Err(ConnectError::Rejected { .. }) => Ok(Vec::new()),
+        tables => Ok(lists_that_match(capture, &tables?)),
+    }
+}
+
+fn lists_that_match(capture: &Connector, tables: &[Found]) -> Vec<&'static str> {
+    let columns = Vec::from_iter(tables.iter().flat_map(|table| {
+        table.columns.iter().map(|column| format!("{}.{}", table.name, column.name))
+    }));
+    let matches = |item: &&str| {
+        let regex = java_regex::whole(&format!("(?i){item}"));
+        regex.is_ok_and(|regex| columns.iter().any(|column| regex.is_match(column)))
+    };
+    COLUMN_LISTS.into_iter().filter(|key| capture.items(key).iter().all(matches)).collect()
+}
+
 /// Lists the tables in the sink that it has created for its patterns since the last plan.
 pub(super) async fn adopt(
     sink: &mut Connector,
@@ -197,6 +230,7 @@ pub(super) fn subscribe(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::connect::tables::Column;
 
     fn parse(text: &str) -> Result<Pattern, Failure> {
         Pattern::parse(text, &Database::parse("postgres://u@h/d").unwrap())
@@ -212,6 +246,24 @@ mod tests {
         assert_eq!(tables.map(|it| pattern.matches(it)), [true, true, false, false]);
         let topics = ["m.a-b.o_r______x.v2", "m2.a-b.o_r______x.v2", "m.transaction"];
         assert_eq!(topics.map(|it| pattern.matches_topic("m", it)), [true, false, false]);
+    }
+
+    #[test]
+    fn a_hidden_column_of_a_table_that_is_left_out_is_no_misspelling() {
+        let tables = [("s.kept", "card"), ("s.left_out", "email")].map(|(table, column)| Found {
+            name: table.into(),
+            columns: vec![Column { name: column.into(), ..Column::default() }],
+            ..Found::default()
+        });
+        for (list, is_matched) in [
+            ("s.left_out.email", true),
+            (r"s\.kept\.card,.*\.EMAIL", true),
+            ("s.left_out.email,other.kept.card", false),
+            ("s.left_out.(", false),
+        ] {
+            let matched = lists_that_match(&Connector::with(&[(COLUMN_LISTS[0], list)]), &tables);
+            assert_eq!(matched.contains(&COLUMN_LISTS[0]), is_matched, "{list}");
+        }
     }
 
     #[test]

@@ -223,6 +223,9 @@ impl Plan {
             if is_added {
                 patterns::exclude(&mut self.capture, table);
                 reason += ". Then add it with --table";
+                if found.columns.iter().any(|column| column.is_hidden) {
+                    reason += ", and run 'ottla connect review' if a column is still hidden";
+                }
             }
             self.left_out.push(LeftOut { table: table.clone(), reason, is_excluded: is_added });
             return Ok(Vec::new());
@@ -309,7 +312,8 @@ impl Plan {
             iceberg::resolve_warehouse(workers, &mut self.sink.config).await;
         }
         for it in [&self.capture, &self.sink].into_iter().filter(|it| it.action() != Action::Keep) {
-            let remarks = configs::validate(workers, &it.name, &it.config, out).await?;
+            let matched = patterns::matched_column_lists(it, workers).await?;
+            let remarks = configs::validate(workers, &it.name, &it.config, &matched, out).await?;
             self.warnings.extend(remarks.warnings);
         }
         iceberg::check_group(client, workers, &self.sink.name, &self.sink.config, "--sink-set")
