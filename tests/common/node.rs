@@ -40,13 +40,13 @@ pub(crate) struct StartingNode {
 
 impl StartingNode {
     /// Waits until the node has its cluster handle.
-    pub(crate) async fn cluster(&self) -> Cluster {
+    pub(crate) async fn cluster(&self) -> Arc<Cluster> {
         eventually("the node has a cluster handle", || self.operator.cluster()).await
     }
 
     pub(crate) async fn bootstrap(&self, voters: &[u32]) -> Result<Founded, BootstrapError> {
         let voters = voters.iter().copied().map(NodeId).collect();
-        timeout(LONG, self.cluster().await.bootstrap(&voters)).await.unwrap()
+        timeout(LONG, self.cluster().await.formation.bootstrap(&voters)).await.unwrap()
     }
 
     /// Waits until the `quorum` readiness condition reports a reason that contains `text`.
@@ -98,7 +98,7 @@ pub(crate) struct TestNode {
 }
 
 impl TestNode {
-    pub(crate) fn cluster(&self) -> Cluster {
+    pub(crate) fn cluster(&self) -> Arc<Cluster> {
         self.operator.cluster().expect("a serving node has a cluster handle")
     }
 
@@ -112,11 +112,11 @@ impl TestNode {
     /// Requests a voter change through this node.
     pub(crate) async fn voters(&self, change: VotersChange, node: u32) -> Result<(), VotersError> {
         let deadline = Instant::now() + LONG / 2;
-        self.cluster().change_voters(change, NodeId(node), None, deadline).await
+        self.cluster().members.change_voters(change, NodeId(node), None, deadline).await
     }
 
     pub(crate) async fn describe(&self) -> Description {
-        self.cluster().describe(Instant::now() + LONG).await.unwrap()
+        self.cluster().members.describe(Instant::now() + LONG).await.unwrap()
     }
 
     /// A new client that bootstraps from this node.

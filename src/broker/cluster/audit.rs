@@ -1,12 +1,14 @@
 //! Carries audit events to the leader of the audit topic. The payload is opaque here.
 
+use std::sync::{Arc, OnceLock};
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use ottla_core::base::NodeId;
 use tokio::time::Instant;
 
 use super::{
-    Cluster,
+    LocalNode,
     wire::{Answer, Ask, Done},
 };
 
@@ -22,20 +24,30 @@ pub struct AuditAppendError {
     reason: String,
 }
 
-impl Cluster {
+/// Sends this node's audit events, and passes those of its peers to a handler.
+pub struct AuditForwarder {
+    local: Arc<LocalNode>,
+    handler: OnceLock<ServeAudit>,
+}
+
+impl AuditForwarder {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Arc<Self> {
+        Arc::new(Self { local, handler: OnceLock::new() })
+    }
+
     /// Sets the handler for the audit events of peers. Only the first call has an effect.
-    pub fn serve_audit(&self, serve: ServeAudit) {
-        drop(self.0.audit.set(serve));
+    pub fn serve(&self, serve: ServeAudit) {
+        drop(self.handler.set(serve));
     }
 
     /// Sends events to `leader` and waits until it has committed them.
-    pub async fn append_audit(
+    pub async fn append(
         &self,
         leader: NodeId,
         events: Bytes,
         deadline: Instant,
     ) -> Result<(), AuditAppendError> {
-        let reason = match self.ask(leader, Ask::Audit(events), deadline).await {
+        let reason = match self.local.request(leader, Ask::Audit(events), deadline).await {
             Ok(Answer::Done(_)) => return Ok(()),
             Ok(Answer::Refused(refused)) => refused.text,
             Ok(_) => "it sent an unexpected response".to_owned(),
@@ -44,8 +56,8 @@ impl Cluster {
         Err(AuditAppendError { leader, reason })
     }
 
-    pub(super) async fn append_audit_here(&self, events: Bytes) -> Answer {
-        let Some(serve) = self.0.audit.get() else { return Answer::refused("it is starting") };
+    pub(super) async fn handle_events(&self, events: Bytes) -> Answer {
+        let Some(serve) = self.handler.get() else { return Answer::refused("it is starting") };
         serve(events).await.map_or_else(Answer::refused, |()| Answer::Done(Done {}))
     }
 }

@@ -1,29 +1,48 @@
 //! Requests to the active controller, wherever it is.
 
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
+
 use bytes::Bytes;
-use ottla_controller::{Request, Response, wire};
+use ottla_controller::{Controller, Request, Response, wire};
 use ottla_core::base::NodeId;
 use tokio::time::Instant;
 
 use super::{
-    Cluster, LeaderError,
+    LeaderError, LocalNode,
+    membership::voters,
     wire::{Answer, Ask, Decided, Done},
 };
-use crate::driver::{RequestError, RequestId};
+use crate::driver::{Client, RequestError, RequestId};
 
-/// Asks the active controller, over changes of it. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct Controllers(Cluster);
+/// Sends requests to the active controller, and follows its failovers. Cheap to clone.
+#[derive(Clone)]
+pub struct Controllers {
+    local: Arc<LocalNode>,
+    /// This node's controller, which is active while the node leads the quorum.
+    controller: Arc<OnceLock<Client<Controller>>>,
+}
 
-impl Cluster {
-    /// The way to the active controller.
-    #[must_use]
-    pub fn controllers(&self) -> Controllers {
-        Controllers(self.clone())
+impl fmt::Debug for Controllers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Controllers").field("member", &self.local.member()).finish_non_exhaustive()
+    }
+}
+
+impl Controllers {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Self {
+        Self { local, controller: Arc::default() }
+    }
+
+    /// Sets this node's controller. Only the first call has an effect.
+    pub fn serve(&self, controller: Client<Controller>) {
+        drop(self.controller.set(controller));
     }
 
     /// Decides a request of another node, if the controller is here.
-    pub(super) async fn decide_for(&self, request: Bytes, deadline: Instant) -> Answer {
+    pub(super) async fn handle_request(&self, request: Bytes, deadline: Instant) -> Answer {
         let (request, id) = match wire::decode_request(request) {
             Ok(decoded) => decoded,
             Err(error) => return Answer::refused(error),
@@ -35,7 +54,7 @@ impl Cluster {
                     Answer::Decided(Decided { response, index })
                 })
             }
-            Err(RequestError::NotController) => self.not_leader(),
+            Err(RequestError::NotController) => self.local.not_leader(),
             // There is no more to say than that something was done.
             Err(RequestError::Begun) => Answer::Done(Done {}),
             Err(_) => Answer::Unknown(Done {}),
@@ -48,7 +67,7 @@ impl Cluster {
         id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<(Response, u64), RequestError> {
-        let (Some(controller), Some(quorum)) = (self.0.controller.get(), self.quorum()) else {
+        let (Some(controller), Some(quorum)) = (self.controller.get(), self.local.quorum()) else {
             return Err(RequestError::NotController);
         };
         let leaves = match request.inner() {
@@ -59,16 +78,9 @@ impl Cluster {
         // Also where it was gone before: whoever asks again may do so for this.
         let is_gone = |node: &NodeId| quorum.image().broker(*node).is_none();
         if let Some(node) = leaves.map(NodeId).filter(is_gone) {
-            self.dismiss(node, deadline).await;
+            voters::dismiss(quorum, node, deadline).await;
         }
         Ok((response, quorum.applied_index()))
-    }
-}
-
-impl Controllers {
-    /// Whether this node must not report its logs for elections yet (see `restored`).
-    pub fn defers_log_reports(&self) -> bool {
-        self.0.0.defers_log_reports.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Has the controller decide, and returns its answer with the index of an entry by which an
@@ -103,26 +115,26 @@ impl Controllers {
         &self,
         request: Request,
         id: Option<RequestId>,
-        again: bool,
+        may_repeat: bool,
         deadline: Instant,
     ) -> Result<(Response, u64), LeaderError> {
-        let cluster = &self.0;
-        let quorum = cluster.quorum().ok_or(LeaderError::NoCluster)?;
+        let quorum = self.local.quorum().ok_or(LeaderError::NoCluster)?;
         let mut unknown = false;
         // While the controller is here, which on most clusters' first node it is, nothing is
         // encoded.
         if quorum.status().is_leader() {
-            match cluster.decide_here(request.clone(), id, deadline).await {
+            match self.decide_here(request.clone(), id, deadline).await {
                 Ok(decided) => return Ok(decided),
                 Err(RequestError::NotController) => {}
                 Err(RequestError::Begun) => return Err(LeaderError::Unknown),
-                Err(_) if !again => return Err(LeaderError::Unknown),
+                Err(_) if !may_repeat => return Err(LeaderError::Unknown),
                 Err(_) => unknown = true,
             }
         }
         let encoded = wire::encode_request(&request, id).map_err(|_| LeaderError::NoLeader)?;
-        let ask = Ask::Controller(encoded);
-        match cluster.ask_leader(&ask, again, deadline).await {
+        let ask = Ask::Controller(encoded.clone());
+        let serve_here = || self.handle_request(encoded.clone(), deadline);
+        match self.local.request_leader(&ask, may_repeat, deadline, serve_here).await {
             Ok(Answer::Decided(Decided { response, index })) => {
                 let response = wire::decode_response(&request, response);
                 Ok((response.map_err(|_| LeaderError::Unknown)?, index))
@@ -137,6 +149,6 @@ impl Controllers {
     /// A name for a request that is to be decided once.
     #[must_use]
     pub fn new_id(&self) -> RequestId {
-        RequestId(self.0.new_id())
+        RequestId(self.local.new_id())
     }
 }

@@ -18,7 +18,7 @@ use protobuf::Message as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, error, info, warn};
 
-use super::Cluster;
+use super::{LocalNode, RaftPeers};
 
 /// How often a transfer is taken up again before Raft is to start over.
 const ATTEMPTS: u32 = 10;
@@ -139,9 +139,14 @@ fn position(mut reply: Bytes) -> Result<Position, Broken> {
 }
 
 /// Receives a peer's snapshot. `header` is the stream's first frame.
-pub(super) async fn receive(cluster: Cluster, mut stream: Stream, header: Bytes) {
+pub(super) async fn receive(
+    local: &LocalNode,
+    peers: &RaftPeers,
+    mut stream: Stream,
+    header: Bytes,
+) {
     let from = stream.peer.node_id;
-    match take(&cluster, &mut stream, &header).await {
+    match take(local, peers, &mut stream, &header).await {
         Ok(()) => info!(%from, "received a metadata snapshot"),
         Err(error) => {
             debug!(%from, %error, "failed to receive a metadata snapshot");
@@ -157,11 +162,16 @@ pub(super) async fn receive(cluster: Cluster, mut stream: Stream, header: Bytes)
     }
 }
 
-async fn take(cluster: &Cluster, stream: &mut Stream, header: &[u8]) -> Result<(), Broken> {
-    let quorum = cluster.quorum().ok_or(Broken::NotWanted)?;
+async fn take(
+    local: &LocalNode,
+    peers: &RaftPeers,
+    stream: &mut Stream,
+    header: &[u8],
+) -> Result<(), Broken> {
+    let quorum = local.quorum().ok_or(Broken::NotWanted)?;
     let header = Message::parse_from_bytes(header).map_err(|_| Broken::Malformed)?;
     let is_snapshot = header.get_msg_type() == MessageType::MsgSnapshot;
-    if !is_snapshot || !cluster.hear(&stream.peer, &header) {
+    if !is_snapshot || !peers.accept(&stream.peer, &header) {
         return Err(Broken::NotWanted);
     }
     let mut sink = quorum.receive_snapshot(header).await?;

@@ -5,7 +5,12 @@
 //! a payload; an empty response payload rejects the call. Calls start in order and finish in any order.
 //! The top bit of the id is set in the calls of the share channel.
 
-use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::{Buf as _, Bytes};
 use futures::{Stream as Frames, StreamExt as _, future::BoxFuture, stream};
@@ -17,7 +22,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::Cluster;
+use super::LocalNode;
 
 /// The limit on calls to one peer that are queued, and again on those in flight.
 const MAX_CALLS: usize = 4_096;
@@ -32,80 +37,59 @@ pub(crate) type ServeCalls = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Option<Byte
 type Call = (Bytes, oneshot::Sender<Bytes>);
 
 /// The users of the streams, each with its first call id.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy)]
 #[repr(u64)]
-enum Channel {
+pub(crate) enum Channel {
     Transactions = 0,
     Shares = 1 << 63,
 }
 
-/// The queue of each stream. A queue closes when its stream fails.
-#[derive(Default)]
-pub(super) struct Queues(Mutex<BTreeMap<(NodeId, Channel), mpsc::Sender<Call>>>);
+/// The calls of one channel, to and from this node's peers.
+pub struct ChannelCalls {
+    local: Arc<LocalNode>,
+    channel: Channel,
+    handler: OnceLock<ServeCalls>,
+    /// The queue of each stream. A queue closes when its stream fails.
+    queues: Mutex<BTreeMap<NodeId, mpsc::Sender<Call>>>,
+}
 
-impl Cluster {
-    /// Sets the handler for the calls of peers. Only the first one has an effect.
-    pub fn serve_transactions(&self, serve: ServeCalls) {
-        drop(self.0.transactions.set(serve));
+impl ChannelCalls {
+    pub(crate) fn new(local: Arc<LocalNode>, channel: Channel) -> Arc<Self> {
+        Arc::new(Self { local, channel, handler: OnceLock::new(), queues: Mutex::default() })
     }
 
-    /// Like [`Self::serve_transactions`], for the share channel.
-    pub fn serve_shares(&self, serve: ServeCalls) {
-        drop(self.0.shares.set(serve));
+    /// Sets the handler for the calls of peers. Only the first one has an effect.
+    pub fn serve(&self, serve: ServeCalls) {
+        drop(self.handler.set(serve));
     }
 
     /// Returns the response of `node`. Without one, the call may still take effect.
-    pub async fn call_transactions(
-        &self,
-        node: NodeId,
-        request: Bytes,
-        deadline: Instant,
-    ) -> Option<Bytes> {
-        self.call_on(Channel::Transactions, node, request, deadline).await
-    }
-
-    /// Like [`Self::call_transactions`], on the channel of share groups.
-    pub async fn call_shares(
-        &self,
-        node: NodeId,
-        request: Bytes,
-        deadline: Instant,
-    ) -> Option<Bytes> {
-        self.call_on(Channel::Shares, node, request, deadline).await
-    }
-
-    async fn call_on(
-        &self,
-        channel: Channel,
-        node: NodeId,
-        request: Bytes,
-        deadline: Instant,
-    ) -> Option<Bytes> {
+    pub async fn call(&self, node: NodeId, request: Bytes, deadline: Instant) -> Option<Bytes> {
         // The peer would close the stream, and so fail the other calls.
         if request.len() + size_of::<u64>() > MAX_FRAME_BYTES {
             return None;
         }
         let (reply, response) = oneshot::channel();
-        self.queue(node, channel)?.try_send((request, reply)).ok()?;
+        self.queue(node)?.try_send((request, reply)).ok()?;
         timeout_at(deadline, response).await.ok()?.ok().filter(|response| !response.is_empty())
     }
 
-    fn queue(&self, node: NodeId, channel: Channel) -> Option<mpsc::Sender<Call>> {
-        let mut queues = self.0.transaction_queues.0.lock();
-        if let Some(queue) = queues.get(&(node, channel)).filter(|queue| !queue.is_closed()) {
+    fn queue(&self, node: NodeId) -> Option<mpsc::Sender<Call>> {
+        let mut queues = self.queues.lock();
+        if let Some(queue) = queues.get(&node).filter(|queue| !queue.is_closed()) {
             return Some(queue.clone());
         }
         let (queue, calls) = mpsc::channel(MAX_CALLS);
-        tokio::spawn(send_calls(self.transport()?.clone(), node, channel, calls));
-        queues.insert((node, channel), queue.clone());
+        tokio::spawn(send_calls(self.local.transport()?.clone(), node, self.channel, calls));
+        queues.insert(node, queue.clone());
         Some(queue)
     }
+}
 
-    /// Serves a peer's stream. While this node is starting, the peer sees the stream cancelled.
-    pub(super) fn accept_transactions(&self, stream: Stream) {
-        if let Some((transactions, shares)) = self.0.transactions.get().zip(self.0.shares.get()) {
-            tokio::spawn(serve_calls(Arc::clone(transactions), Arc::clone(shares), stream));
-        }
+/// Serves a peer's stream. While this node is starting, the peer sees the stream cancelled.
+pub(super) fn accept(transactions: &ChannelCalls, shares: &ChannelCalls, stream: Stream) {
+    if let Some((transactions, shares)) = transactions.handler.get().zip(shares.handler.get()) {
+        tokio::spawn(serve_calls(Arc::clone(transactions), Arc::clone(shares), stream));
     }
 }
 

@@ -11,7 +11,7 @@ use ottla_quorum::{History, Member};
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::membership::self_bootstrap::Unused;
+use super::membership::formation::self_bootstrap::Unused;
 
 /// What one node asks another.
 #[derive(Clone, PartialEq, prost::Oneof)]

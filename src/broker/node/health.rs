@@ -3,8 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_cluster::{
-    Cluster,
-    can_stop::{FAULTS_MAX, Fault, NodeHealth, ReplicaFault},
+    can_stop::{FAULTS_MAX, Fault, HealthChecks, NodeHealth, ReplicaFault},
     view::{DynamicConfig, Published},
 };
 use ottla_core::{
@@ -29,10 +28,10 @@ pub(super) struct HealthSource {
 }
 
 impl HealthSource {
-    pub(super) fn register(self, cluster: &Cluster, partitions: &Arc<Partitions>) {
+    pub(super) fn register(self, checks: &HealthChecks, partitions: &Arc<Partitions>) {
         // Weak, because the partitions hold the cluster.
         let partitions = Arc::downgrade(partitions);
-        cluster.serve_health(Box::new(move || Some(self.report(&*partitions.upgrade()?))));
+        checks.serve(Box::new(move || Some(self.report(&*partitions.upgrade()?))));
     }
 
     fn report(&self, partitions: &Partitions) -> NodeHealth {

@@ -92,7 +92,8 @@ pub struct Node {
     failures: failure::FailureMonitor,
     /// The node reports its on-demand metrics for as long as this lives.
     _collector: Arc<collector::Collector>,
-    cluster: Cluster,
+    /// Peers are served for as long as this exists.
+    cluster: Arc<Cluster>,
     quorum: Quorum,
     server: Arc<Server<Api>>,
     services: Arc<services::Services>,
@@ -178,7 +179,7 @@ impl Node {
         self.quorum.stop().await?;
         // Not before: whoever leads the quorum has to decide, and this node may do so again.
         self.deciding.shutdown().await;
-        if let Some(transport) = self.cluster.transport() {
+        if let Some(transport) = self.cluster.local.transport() {
             transport.stop().await;
         }
         Ok(())

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use ottla_cluster::{Cluster, ClusterConfig, MIGRATES, loopback_warnings};
+use ottla_cluster::{
+    Cluster, ClusterConfig, LocalNode, MIGRATES, loopback_warnings, promote_successors,
+};
 use ottla_core::{
     base::{ClusterId, Runtimes, Workload},
     config::{Address, BudgetConfig, NodeConfig},
@@ -63,7 +65,7 @@ pub(super) async fn begin(
     seams: &mut Seams,
     runtimes: &Runtimes,
     rng: &mut StdRng,
-) -> Result<(Cluster, Quorum), StartError> {
+) -> Result<(Arc<Cluster>, Quorum), StartError> {
     let member = Member { node_id: config.node_id, directory_id: directories.home().id };
     let cluster_seams = seams.cluster.take();
     let certified = cluster_seams.as_ref().map(|seams| seams.credentials.cluster_id());
@@ -78,9 +80,9 @@ pub(super) async fn begin(
         seed: rng.random(),
     };
     let cluster = Cluster::new(cluster_config, runtimes.clone());
-    cluster.set_static_min_isr(config);
+    cluster.zones.set_static_min_isr(config);
     if let Some((location, _)) = owner::used(&labels, certified.is_some()) {
-        cluster.set_used_directory(location);
+        cluster.formation.set_used_directory(location);
     }
     for warning in loopback_warnings(config) {
         warn!("{warning}");
@@ -92,7 +94,8 @@ pub(super) async fn begin(
 
     if let Some(store) = read_outdated_store(seams, member).await? {
         let report = |blocker: String| seams.readiness.set(QUORUM, Err(blocker));
-        cluster.await_upgraded_nodes(&store, &config.migration_absent_nodes(), report).await;
+        let absent = config.migration_absent_nodes();
+        cluster.migration.await_upgraded_nodes(&store, &absent, report).await;
         seams.readiness.set(QUORUM, Err(readiness::NO_LEADER.to_owned()));
     }
 
@@ -105,7 +108,7 @@ pub(super) async fn begin(
     let environment = Environment {
         store: Arc::clone(&seams.store),
         blocking: seams.quorum_io.clone(),
-        peers: cluster.peers(),
+        peers: cluster.raft_peers.clone(),
         fatal: Arc::clone(&seams.fatal),
     };
     let start = |origin: Option<Origin>| {
@@ -133,7 +136,7 @@ pub(super) async fn begin(
         health.set_damaged(has_lost_store);
         let readiness = seams.readiness.clone();
         let say = move |why| readiness.set(QUORUM, Err(why));
-        cluster.find_cluster(has_lost_store, config.bootstrap_voters(), say)
+        cluster.formation.find_cluster(has_lost_store, config.bootstrap_voters(), say)
     };
     let started = start(None).await.map_err(|error| match error {
         // The store has outlived the files of its directory, so nothing vouches for it.
@@ -157,7 +160,7 @@ pub(super) async fn begin(
         Err(ottla_quorum::StartError::Store(error)) if error.is_damage() && can_rejoin => {
             let cause = in_words(&error);
             warn!(cause, "the metadata store is damaged; asking the quorum leader for readmission");
-            cluster.set_store_damage(cause);
+            cluster.formation.set_store_damage(cause);
             seams.operator.security.loaded(None);
             let Origin::Join { cluster_id, peer_id } = find_cluster(true).await else {
                 return Err(ottla_quorum::StartError::Store(error).into());
@@ -181,7 +184,7 @@ pub(super) async fn begin(
         }
         other => other?,
     };
-    cluster.take_part(quorum.handle());
+    cluster.formation.complete(quorum.handle());
     let identity = quorum.handle().status().identity;
     directories::claim(directories.all(), &identity, &seams.log_io).await?;
 
@@ -196,7 +199,7 @@ pub(super) async fn begin(
         replace_store(Identity { peer_id, ..identity }).await?;
         health.record_repair(Cause::Outdated);
         quorum = start(None).await?;
-        cluster.take_part_again(quorum.handle());
+        cluster.local.replace_quorum(quorum.handle());
     }
     Ok((cluster, quorum))
 }
@@ -246,7 +249,7 @@ async fn new_peer_id(
     readiness: &Readiness,
     health: &Health,
 ) -> Option<u64> {
-    cluster.transport()?;
+    cluster.local.transport()?;
     let report = |blocker: Option<String>| {
         health.set_damaged(quorum.integrity().is_rolled_back);
         readiness.set(QUORUM, Err(blocker.unwrap_or_else(|| readiness::NO_LEADER.to_owned())));
@@ -255,7 +258,7 @@ async fn new_peer_id(
         let mut status = quorum.watch_status();
         loop {
             report(None);
-            if let Some(peer_id) = cluster.search_leader(true, report).await {
+            if let Some(peer_id) = cluster.leader_search.search(true, report).await {
                 return Some(peer_id);
             }
             readiness.set(QUORUM, Ok(()));
@@ -271,7 +274,7 @@ async fn new_peer_id(
     };
     tokio::select! {
         biased;
-        () = cluster.clone().keep_book() => None,
+        () = Arc::clone(&cluster.address_book).run() => None,
         peer_id = search => peer_id,
     }
 }
@@ -284,7 +287,7 @@ fn alone(member: Member, cluster_id: Option<ClusterId>, rng: &mut StdRng) -> Ori
 
 /// Opens the way to other nodes.
 fn connect(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     config: &NodeConfig,
     member: Member,
     cluster_seams: ClusterSeams,
@@ -296,7 +299,7 @@ fn connect(
     let address = socket.local_addr().map_err(ottla_transport::StartError::from)?;
     let advertised = advertised(config, address.port());
     if socket.is_system() {
-        cluster.set_system_address(address);
+        cluster.exit_watch.set_system_address(address);
     }
     let transport_config = TransportConfig {
         advertised,
@@ -330,13 +333,13 @@ fn connect(
         }));
     }
     info!(%address, "listening for other nodes");
-    cluster.connect(transport);
+    cluster.local.connect(transport);
     Ok(())
 }
 
 /// Where other nodes reach this one, where any can.
-pub(super) fn reached_at(cluster: &Cluster, config: &NodeConfig) -> Option<Address> {
-    let bound = cluster.transport()?.local_addr().ok()?.port();
+pub(super) fn reached_at(local: &LocalNode, config: &NodeConfig) -> Option<Address> {
+    let bound = local.transport()?.local_addr().ok()?.port();
     Some(advertised(config, bound))
 }
 
@@ -350,12 +353,11 @@ fn advertised(config: &NodeConfig, bound: u16) -> Address {
 }
 
 /// Opens streams to other nodes.
-pub(super) fn opener(cluster: &Cluster) -> Opener {
-    let cluster = cluster.clone();
+pub(super) fn opener(local: Arc<LocalNode>) -> Opener {
     Arc::new(move |node, class, deadline| {
-        let cluster = cluster.clone();
+        let local = Arc::clone(&local);
         async move {
-            match cluster.transport() {
+            match local.transport() {
                 Some(transport) => transport.open(node, class, deadline).await,
                 None => Err(ConnectError::NoAddress(node).into()),
             }
@@ -373,7 +375,7 @@ pub(super) fn keep(
     runtimes: &Runtimes,
     tasks: &mut JoinSet<()>,
 ) {
-    tasks.spawn(cluster.clone().defer_log_reports(quorum.clone()));
+    tasks.spawn(Arc::clone(&cluster.log_report_delay).start(quorum.clone()));
     let (refused, refusal) = watch::channel(None);
     tasks.spawn(readiness::follow_quorum(
         quorum.watch_status(),
@@ -381,13 +383,14 @@ pub(super) fn keep(
         refusal,
         readiness.clone(),
     ));
-    runtimes.spawn(Workload::Control, tasks, cluster.clone().keep_book());
-    let stay_known = cluster.clone().stay_known(move |why| drop(refused.send_replace(why)));
-    runtimes.spawn(Workload::Control, tasks, stay_known);
-    runtimes.spawn(Workload::Control, tasks, cluster.clone().report_foreign_seeds());
-    runtimes.spawn(Workload::Control, tasks, cluster.clone().keep_voters(stop.clone()));
-    runtimes.spawn(Workload::Control, tasks, cluster.clone().promote_successors());
-    runtimes.spawn(Workload::Control, tasks, cluster.clone().suspect_silent());
+    runtimes.spawn(Workload::Control, tasks, Arc::clone(&cluster.address_book).run());
+    let search = Arc::clone(&cluster.leader_search).run(move |why| drop(refused.send_replace(why)));
+    runtimes.spawn(Workload::Control, tasks, search);
+    runtimes.spawn(Workload::Control, tasks, Arc::clone(&cluster.foreign_seeds).run());
+    let voters = Arc::clone(&cluster.members).maintain_voters(stop.clone());
+    runtimes.spawn(Workload::Control, tasks, voters);
+    runtimes.spawn(Workload::Control, tasks, promote_successors(quorum.clone()));
+    runtimes.spawn(Workload::Control, tasks, Arc::clone(&cluster.fencer).run());
 }
 
 /// Waits until this node knows all that the cluster had agreed on when it came.

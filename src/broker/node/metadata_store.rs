@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use metrics::{Gauge, counter, describe_counter, describe_gauge, gauge};
-use ottla_cluster::Cluster;
+use ottla_cluster::{Cluster, Members};
 use ottla_core::config::{NodeConfig, RepairConfig};
 use ottla_observability::Registry;
 use ottla_quorum::{Handle, StoreError};
@@ -98,7 +98,9 @@ pub(super) fn scrub(
     let interval = Duration::from_millis(interval.unsigned_abs()).min(VERIFY_INTERVAL_MAX);
     let (store, fatal) = (Arc::clone(&seams.store), Arc::clone(&seams.fatal));
     let (blocking, health) = (seams.quorum_io.clone(), Health::new(&seams.registry));
-    let (cluster, quorum) = (cluster.clone(), quorum.clone());
+    let checks = Arc::clone(&cluster.health);
+    let members = Arc::clone(&cluster.members);
+    let quorum = quorum.clone();
     let has_seeds = !config.seeds.is_empty();
     async move {
         let mut due = Instant::now() + interval;
@@ -115,14 +117,14 @@ pub(super) fn scrub(
             let Ok(verified) = blocking.run_aside(move || store.verify()).await else { return };
             due = Instant::now() + interval;
             if verified.as_ref().err().is_none_or(StoreError::is_damage) {
-                cluster.set_store_verdict(verified.is_err());
+                checks.set_store_verdict(verified.is_err());
             }
             match verified {
                 Ok(()) => health.set_damaged(false),
                 Err(error) if !error.is_damage() => {
                     warn!(cause = in_words(&error), "cannot verify the metadata store; will retry");
                 }
-                Err(error) if others_suffice(&cluster, &quorum).await => {
+                Err(error) if others_suffice(&members, &quorum).await => {
                     if has_seeds {
                         return fatal(error.into());
                     }
@@ -150,8 +152,8 @@ pub(super) fn scrub(
 }
 
 /// Whether the other active voters are a majority, and so can readmit this node.
-async fn others_suffice(cluster: &Cluster, quorum: &Handle) -> bool {
-    let described = cluster.describe(Instant::now() + DESCRIBE_TIMEOUT).await;
+async fn others_suffice(members: &Members, quorum: &Handle) -> bool {
+    let described = members.describe(Instant::now() + DESCRIBE_TIMEOUT).await;
     let own = quorum.status().raft.peer_id;
     described.is_ok_and(|quorum| {
         let voters = quorum.replicas.iter().filter(|replica| replica.is_voter);

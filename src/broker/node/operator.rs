@@ -24,7 +24,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::MethodFilter,
 };
-use ottla_cluster::{Cluster, FoundingSummary, QuorumSummary, VotersChange, VotersError};
+use ottla_cluster::{
+    Cluster, FoundingSummary, NodeSummary, QuorumSummary, VotersChange, VotersError,
+};
 use ottla_core::{
     base::{DirectoryId, NodeId},
     http::{Access, AuditNote, Guard, HttpError, Routes},
@@ -43,7 +45,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The parts of a node that the operator endpoint uses, added as the node starts. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Operator {
-    cluster: Arc<OnceLock<Cluster>>,
+    cluster: Arc<OnceLock<Arc<Cluster>>>,
     pub(super) security: SecurityState,
     /// `None` if the application that embeds the node owns the log.
     pub(super) log_level: Option<ottla_observability::LogLevel>,
@@ -93,17 +95,17 @@ fn deadline(timeout_ms: Option<u64>) -> Instant {
 }
 
 impl Operator {
-    pub(super) fn serve(&self, cluster: Cluster) {
+    pub(super) fn serve(&self, cluster: Arc<Cluster>) {
         drop(self.cluster.set(cluster));
     }
 
     /// The node's part in its cluster, once the node knows its identity.
     #[must_use]
-    pub fn cluster(&self) -> Option<Cluster> {
+    pub fn cluster(&self) -> Option<Arc<Cluster>> {
         self.cluster.get().cloned()
     }
 
-    fn ready(&self) -> Result<Cluster, HttpError> {
+    fn ready(&self) -> Result<Arc<Cluster>, HttpError> {
         self.cluster().ok_or_else(|| HttpError::unavailable(STARTING))
     }
 
@@ -121,7 +123,7 @@ impl Operator {
 
 async fn summary(State(operator): State<Operator>) -> Result<Response, HttpError> {
     let cluster = operator.ready()?;
-    Ok(Json(cluster.summary()).into_response())
+    Ok(Json(NodeSummary::of(&cluster.local)).into_response())
 }
 
 async fn status(
@@ -139,7 +141,7 @@ async fn bootstrap(
 ) -> Result<Response, HttpError> {
     note.set(format!("bootstrap with the voters {:?}", Vec::from_iter(&request.voters)));
     let voters = request.voters.into_iter().map(NodeId).collect();
-    let founded = operator.ready()?.bootstrap(&voters).await;
+    let founded = operator.ready()?.formation.bootstrap(&voters).await;
     let founded = founded.map_err(|error| HttpError::new(StatusCode::CONFLICT, error))?;
     Ok(Json(FoundingSummary::from(founded)).into_response())
 }
@@ -149,7 +151,7 @@ async fn describe(
     Query(query): Query<TimeoutQuery>,
 ) -> Result<Response, HttpError> {
     let cluster = operator.ready()?;
-    let described = cluster.describe(deadline(query.timeout_ms)).await;
+    let described = cluster.members.describe(deadline(query.timeout_ms)).await;
     let described = described.map_err(HttpError::unavailable)?;
     Ok(Json(QuorumSummary::from(&described)).into_response())
 }
@@ -169,7 +171,7 @@ async fn change_voters(
     note.set(format!("{description} {}", request.node));
     let (cluster, node) = (operator.ready()?, NodeId(request.node));
     let deadline = deadline(request.timeout_ms);
-    match cluster.change_voters(change, node, directory, deadline).await {
+    match cluster.members.change_voters(change, node, directory, deadline).await {
         Ok(()) => Ok(Json(json!({})).into_response()),
         Err(error @ VotersError::Refused(_)) => Err(HttpError::new(StatusCode::CONFLICT, error)),
         Err(VotersError::Leader(error)) => Err(HttpError::unavailable(error)),

@@ -337,9 +337,10 @@ pub(super) async fn query_seeds(
     let options = ottla_transport::Options::default();
     let started = Transport::start(transport_config, credentials, seams, Arc::new(Away), options);
     let transport = started.map_err(|error| ProcessError::Start(Box::new(error.into())))?;
-    cluster.connect(transport.clone());
+    cluster.local.connect(transport.clone());
     let deadline = Instant::now() + LOOK_MAX;
-    let found = tokio::join!(cluster.describe_from_outside(deadline), cluster.running_members());
+    let found =
+        tokio::join!(cluster.seeds.describe_quorum(deadline), cluster.seeds.running_members());
     transport.stop().await;
     Ok(found)
 }

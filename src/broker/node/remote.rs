@@ -2,7 +2,7 @@
 
 use std::{fmt, fs, io, sync::Arc, time::Duration};
 
-use ottla_cluster::{Cluster, Controllers};
+use ottla_cluster::Controllers;
 use ottla_controller::Request;
 use ottla_core::{
     base::Backoff,
@@ -64,7 +64,7 @@ pub(super) fn store(config: &NodeConfig) -> Result<Option<Store>, SetupError> {
 pub(super) async fn start(
     config: &NodeConfig,
     seams: &Seams,
-    (cluster, quorum): (&Cluster, &Handle),
+    (controllers, quorum): (&Controllers, &Handle),
     rng: &mut StdRng,
     tasks: &mut JoinSet<()>,
 ) -> Result<Option<Remote>, StartError> {
@@ -84,8 +84,11 @@ pub(super) async fn start(
     let (node, unique) = (config.node_id, rng.random::<u64>());
     let lock = seams.log_io.run(move || lock_id(&*home?)).await.ok().flatten();
     let lock = lock.map_or_else(|| format!("{unique:x}"), |lock| format!("{node}-{lock}"));
-    let (controllers, handle) = (cluster.controllers(), quorum.clone());
-    let metadata = Arc::new(QuorumMetadata { config: config.clone(), controllers, quorum: handle });
+    let metadata = Arc::new(QuorumMetadata {
+        config: config.clone(),
+        controllers: controllers.clone(),
+        quorum: quorum.clone(),
+    });
     let writer = HeartbeatWriter { node, lock, clock: Arc::clone(&seams.clock), metadata };
     let keeper = keeper.with_heartbeat(writer.clone());
     let remote = keeper.remote();
@@ -93,7 +96,7 @@ pub(super) async fn start(
     if let Some(warning) = store.warning() {
         warn!("{warning}");
     }
-    tasks.spawn(keep(keeper, store.fingerprint(), cluster.controllers(), quorum.clone()));
+    tasks.spawn(keep(keeper, store.fingerprint(), controllers.clone(), quorum.clone()));
     let handle = quorum.clone();
     tasks.spawn(backup::beat(remote.clone(), writer, rng.random(), move || duty(&handle)));
     if image.remote_store_id().is_none()

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
     CreateTopicsRequest, TopicName,
     create_topics_request::{CreatableTopic, CreatableTopicConfig},
 };
-use ottla_cluster::{AuditAppendError, Cluster, LeaderError, view::Published};
+use ottla_cluster::{AuditAppendError, AuditForwarder, Controllers, LeaderError, view::Published};
 use ottla_controller::ControllerRequest;
 use ottla_core::{
     base::{NodeId, PartitionIndex, TopicPartition},
@@ -95,7 +95,8 @@ pub struct AuditTopic {
     replication_factor: i16,
     published: Published,
     partitions: Arc<Partitions>,
-    cluster: Cluster,
+    forwarder: Arc<AuditForwarder>,
+    controllers: Controllers,
 }
 
 impl AuditTopic {
@@ -105,7 +106,8 @@ impl AuditTopic {
         config: &NodeConfig,
         published: &Published,
         partitions: &Arc<Partitions>,
-        cluster: &Cluster,
+        forwarder: Arc<AuditForwarder>,
+        controllers: Controllers,
     ) -> Self {
         let topic = Self {
             node: config.node_id,
@@ -113,16 +115,17 @@ impl AuditTopic {
                 .topic_replication_factor,
             published: published.clone(),
             partitions: Arc::clone(partitions),
-            cluster: cluster.clone(),
+            forwarder,
+            controllers,
         };
         topic.serve_peers();
         topic
     }
 
     fn serve_peers(&self) {
-        // Weak, because the partitions hold the cluster.
+        // Weak, so that the handler does not keep the logs of a stopped node open.
         let (partitions, published) = (Arc::downgrade(&self.partitions), self.published.clone());
-        self.cluster.serve_audit(Box::new(move |request| {
+        self.forwarder.serve(Box::new(move |request| {
             let (partitions, at) = (partitions.upgrade(), partition_of(&published.image()));
             let append = async move {
                 let (partitions, at) = partitions.zip(at).ok_or(AppendError::NotLeader)?;
@@ -159,7 +162,7 @@ impl AuditTopic {
         let request = Bytes::from(AppendRequest { records }.encode_to_vec());
         tokio::select! {
             biased;
-            result = self.cluster.append_audit(leader, request, deadline) => Ok(result?),
+            result = self.forwarder.append(leader, request, deadline) => Ok(result?),
             // A crashed leader would delay the retry until the deadline.
             () = self.published.wait_until(|image| leader_in(image) != Some(leader)) => {
                 Err(WriteError::LeaderChanged)
@@ -185,7 +188,7 @@ impl AuditTopic {
             .with_replication_factor(self.replication_factor.min(brokers))
             .with_configs(configs.into());
         let request = CreateTopicsRequest::default().with_topics(vec![topic]).into_request();
-        let (response, _) = self.cluster.controllers().request(request, None, deadline).await?;
+        let (response, _) = self.controllers.request(request, None, deadline).await?;
         let results = CreateTopicsRequest::from_response(response).map(|response| response.topics);
         let code = results.and_then(|topics| Some(topics.first()?.error_code));
         match code.map_or(Some(ResponseError::UnknownServerError), ResponseError::try_from_code) {

@@ -12,9 +12,8 @@ use std::{
 
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
-use ottla_cluster::{
-    Cluster,
-    clock::{Distrust, Limits, NodeClock, ROUND_TRIP_MAX_MS, Reading, Trust, Vote},
+use ottla_cluster::clock::{
+    ClockExchange, Distrust, Limits, NodeClock, ROUND_TRIP_MAX_MS, Reading, Trust, Vote,
 };
 use ottla_core::{
     base::NodeId,
@@ -72,7 +71,7 @@ struct Response {
 pub struct ClockMonitor {
     node: Arc<NodeConfig>,
     clock: Arc<NodeClock>,
-    cluster: Cluster,
+    exchange: Arc<ClockExchange>,
     quorum: Handle,
     trust: Trust,
     metrics: Metrics,
@@ -89,17 +88,17 @@ impl ClockMonitor {
     pub fn new(
         node: Arc<NodeConfig>,
         clock: Arc<NodeClock>,
-        cluster: Cluster,
+        exchange: Arc<ClockExchange>,
         quorum: Handle,
         stored_ms: Option<i64>,
     ) -> Self {
         let (image, now) = (quorum.image(), clock.read());
-        cluster.serve_clock(Arc::clone(&clock));
+        exchange.serve(Arc::clone(&clock));
         let mut monitor = Self {
             trust: Trust::new(node.node_id, limits(&node, &image), now, stored_ms),
             node,
             clock,
-            cluster,
+            exchange,
             quorum,
             metrics: Metrics::new(),
             configured_at: image.applied_index(),
@@ -169,10 +168,10 @@ impl ClockMonitor {
     }
 
     fn request(&self, from: NodeId, is_relay: bool) -> BoxFuture<'static, Response> {
-        let (cluster, sent) = (self.cluster.clone(), self.clock.read());
+        let (exchange, sent) = (Arc::clone(&self.exchange), self.clock.read());
         let deadline = Instant::now() + Duration::from_millis(ROUND_TRIP_MAX_MS.unsigned_abs());
         Box::pin(async move {
-            Response { from, is_relay, sent, votes: cluster.request_times(from, deadline).await }
+            Response { from, is_relay, sent, votes: exchange.request_times(from, deadline).await }
         })
     }
 

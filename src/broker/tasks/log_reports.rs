@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ottla_cluster::Controllers;
+use ottla_cluster::{Controllers, LogReportDelay};
 use ottla_controller::{LogReportsRequest, Request, Response};
 use ottla_core::base::{LeaderEpoch, NodeId, TopicPartition};
 use ottla_metadata::{LogReports, Takeover};
@@ -22,6 +22,7 @@ pub struct LogReporter {
     pub node: NodeId,
     pub partitions: Arc<Partitions>,
     pub controllers: Controllers,
+    pub delay: Arc<LogReportDelay>,
 }
 
 impl LogReporter {
@@ -43,7 +44,7 @@ impl LogReporter {
     /// Reports everything once. Returns a metadata index that includes the resulting elections, or
     /// `None` if a request failed.
     pub async fn report(&self) -> Option<u64> {
-        if self.controllers.defers_log_reports() {
+        if self.delay.is_active() {
             return None;
         }
         for cause in ResignationCause::ALL {

@@ -25,7 +25,7 @@ pub fn start(cluster: &Cluster, partitions: &Arc<Partitions>, tasks: &mut JoinSe
     tasks.spawn(async move { manager.keep_deadlines().await });
     let manager = Arc::clone(partitions);
     tasks.spawn(async move { manager.log_isr_changes().await });
-    let (manager, controllers) = (Arc::clone(partitions), cluster.controllers());
+    let (manager, controllers) = (Arc::clone(partitions), cluster.controllers.clone());
     tasks.spawn(async move {
         let send = |request| alter_partition(controllers.clone(), request).boxed();
         manager.ask_controller(&send).await;

@@ -7,7 +7,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use ottla_cluster::{Cluster, reports::storage_usage::StorageUsage, view::Published};
+use ottla_cluster::{
+    reports::storage_usage::{StorageUsage, UsageExchange},
+    view::Published,
+};
 use ottla_core::{
     base::{NodeId, TopicPartition},
     security::tenant,
@@ -30,15 +33,15 @@ pub async fn run(
     node: NodeId,
     partitions: Arc<Partitions>,
     published: Published,
-    cluster: Cluster,
+    usage: Arc<UsageExchange>,
     mut stop: watch::Receiver<bool>,
 ) {
     let has_limits = |image: &MetadataImage| image.quotas().storage_limits().next().is_some();
-    let mut peers = PeerUsage { node, cluster, sum: StorageUsage::default(), missed_rounds: 0 };
+    let mut peers = PeerUsage { node, usage, sum: StorageUsage::default(), missed_rounds: 0 };
     loop {
         let image = published.image();
         let mut total = measure(node, &partitions, &image);
-        peers.cluster.storage_usage().own.clone_from(&total);
+        peers.usage.table().own.clone_from(&total);
         if has_limits(&image) {
             peers.refresh(&total, &image).await;
         } else {
@@ -63,18 +66,18 @@ pub async fn run(
 /// Tracks the usage of all other nodes.
 struct PeerUsage {
     node: NodeId,
-    cluster: Cluster,
+    usage: Arc<UsageExchange>,
     sum: StorageUsage,
     missed_rounds: u32,
 }
 
 impl PeerUsage {
     async fn refresh(&mut self, own: &StorageUsage, image: &MetadataImage) {
-        let response = match self.cluster.usage_collector() {
+        let response = match self.usage.collector() {
             Some(leader) if leader == self.node => return self.collect(image).await,
             Some(leader) => {
                 let deadline = Instant::now() + INTERVAL;
-                self.cluster.exchange_usage(leader, Some(own.clone()), deadline).await
+                self.usage.exchange(leader, Some(own.clone()), deadline).await
             }
             None => None,
         };
@@ -89,27 +92,27 @@ impl PeerUsage {
 
     fn replace(&mut self, sum: StorageUsage) {
         (self.sum, self.missed_rounds) = (sum, 0);
-        self.cluster.storage_usage().stop_collecting();
+        self.usage.table().stop_collecting();
     }
 
     /// Polls the peers that do not send their usage. A slow one keeps its last report, and a fenced
     /// one leads nothing.
     async fn collect(&mut self, image: &MetadataImage) {
-        let (cluster, deadline) = (&self.cluster, Instant::now() + INTERVAL);
+        let (usage, deadline) = (&self.usage, Instant::now() + INTERVAL);
         let (mut peers, mut polls) = (Vec::new(), Vec::new());
         for broker in image.brokers().filter(|broker| broker.id != self.node && !broker.fenced) {
             let peer = broker.id;
             peers.push(peer);
-            if cluster.storage_usage().needs_poll(peer) {
+            if usage.table().needs_poll(peer) {
                 polls.push(async move {
-                    if let Some(response) = cluster.exchange_usage(peer, None, deadline).await {
-                        cluster.storage_usage().insert(peer, response.into_own(), None);
+                    if let Some(response) = usage.exchange(peer, None, deadline).await {
+                        usage.table().insert(peer, response.into_own(), None);
                     }
                 });
             }
         }
         join_all(polls).await;
-        let (mut sum, is_complete) = cluster.storage_usage().end_round(&peers);
+        let (mut sum, is_complete) = usage.table().end_round(&peers);
         if !is_complete {
             // A missing report must not lift a limit.
             sum.combine(&self.sum, u64::max);

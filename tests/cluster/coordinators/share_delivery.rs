@@ -354,7 +354,7 @@ mod long {
         let mut member = Member::new(&first, "a").await;
         assert_eq!(member.fetch(4).await, [(0, 3, 1)]);
         assert_eq!(member.acknowledge(&[(0, 3, ACCEPT)]).await, None);
-        first.cluster().transport().unwrap().stop().await;
+        first.cluster().local.transport().unwrap().stop().await;
 
         // The log grows past the group's start offset before the group returns.
         let second = start(2).serves().await;

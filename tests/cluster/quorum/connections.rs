@@ -17,7 +17,7 @@ use crate::{
 
 /// The peers and lanes of the connections that `node` has dialed.
 fn dialed(node: &TestNode) -> Vec<(u32, Lane)> {
-    let links = node.cluster().transport().unwrap().links();
+    let links = node.cluster().local.transport().unwrap().links();
     links.iter().filter(|link| link.connected).map(|link| (link.node_id.0, link.lane)).collect()
 }
 
@@ -83,11 +83,11 @@ async fn an_idle_learner_is_connected_only_to_the_controller_and_follows_the_nex
     copy.waits_for("node.id").await;
     let is_dropped = || {
         let peers =
-            voters.iter().flat_map(|one| one.cluster().transport().unwrap().inbound_peers());
+            voters.iter().flat_map(|one| one.cluster().local.transport().unwrap().inbound_peers());
         (peers.filter(|peer| peer.node_id.0 == 4).count() == 1).then_some(())
     };
     eventually("only the original is connected", is_dropped).await;
-    copy.cluster().await.transport().unwrap().stop().await;
+    copy.cluster().await.local.transport().unwrap().stop().await;
 
     voters.remove(controller as usize - 1).stop().await;
     learner.create_topic("t").await;

@@ -17,7 +17,7 @@ const SETTINGS: [(&str, &str); 1] = [("ottla.cluster.idle.timeout.ms", "60000")]
 /// connected to.
 async fn standing(node: &TestNode, id: u32, controller: u32) -> (i64, Vec<u64>) {
     let connects = eventually("the node is connected to its peers", || {
-        let links = node.cluster().transport()?.links();
+        let links = node.cluster().local.transport()?.links();
         let control = links.iter().filter(|link| {
             let ends = [id, link.node_id.0];
             link.lane == Lane::Control && (ends.contains(&controller) || !ends.contains(&4))
@@ -48,6 +48,6 @@ async fn a_copy_of_the_controller_a_voter_or_a_learner_is_named_and_displaces_no
 
         write(&original.client(), "t", 1, 1).await;
         assert_eq!(standing(original, id, controller).await, before, "node {id}");
-        copy.cluster().await.transport().unwrap().stop().await;
+        copy.cluster().await.local.transport().unwrap().stop().await;
     }
 }

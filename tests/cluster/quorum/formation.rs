@@ -93,7 +93,7 @@ async fn the_first_node_of_a_cluster_founds_no_other_after_its_disk_was_replaced
             twin.bootstrap(&[id]).await,
             Err(BootstrapError::Duplicate { node: NodeId(id) })
         );
-        twin.cluster().await.transport().unwrap().stop().await;
+        twin.cluster().await.local.transport().unwrap().stop().await;
     }
     first.stop().await;
 
@@ -114,7 +114,7 @@ async fn a_node_can_change_its_id_only_until_it_has_joined() {
     let machine = Machine::default();
     let twin = cluster.start_at(1, cluster.port(3), &machine, &[1]);
     twin.waits_for("another node has the same node.id").await;
-    twin.cluster().await.transport().unwrap().stop().await;
+    twin.cluster().await.local.transport().unwrap().stop().await;
 
     // The twin still has the lock of the original.
     let machine = machine.snapshot();

@@ -69,7 +69,7 @@ async fn a_change_that_is_refused_leaves_out_who_was_removed() {
     for change in [Remove, Add] {
         let deadline = Instant::now() + LONG / 2;
         let cluster = first.cluster();
-        let changing = cluster.change_voters(change, NodeId(2), another, deadline);
+        let changing = cluster.members.change_voters(change, NodeId(2), another, deadline);
         let refused = changing.await.unwrap_err();
         assert!(refused.to_string().contains("is not part of the cluster"), "{refused}");
         assert!(first.node.context().image().is_excluded_voter(NodeId(2)), "{change:?}");
@@ -99,7 +99,7 @@ async fn who_adds_a_voter_that_is_away_is_told_so() {
     }
     let deadline = Instant::now() + Duration::from_secs(2);
     let cluster = first.cluster();
-    let refused = cluster.change_voters(Add, NodeId(2), None, deadline).await.unwrap_err();
+    let refused = cluster.members.change_voters(Add, NodeId(2), None, deadline).await.unwrap_err();
     drop(cluster);
     assert!(refused.to_string().contains("node 2 has not responded recently"), "{refused}");
     first.stop().await;

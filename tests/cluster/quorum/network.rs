@@ -56,7 +56,7 @@ async fn a_broker_that_is_fenced_repeatedly_is_held_and_then_returns() {
         while nodes.iter().map(holds).sum::<f64>() == 0.0 {
             let (request, deadline) =
                 (Request::BrokerHeartbeat(fence.clone()), Instant::now() + LONG);
-            let controllers = nodes[0].cluster().controllers();
+            let controllers = nodes[0].cluster().controllers.clone();
             let (_, index) = controllers.request(request, None, deadline).await.unwrap();
             eventually("the broker is unfenced", || {
                 let image = image();
@@ -80,7 +80,7 @@ async fn followers_wait_for_a_silent_leader_for_the_election_timeout() {
     // The leader's last message to node 1 is sent after this instant.
     let silent_since = Instant::now();
     nodes[0].node.context().quorum.read_index().await.unwrap();
-    nodes[2].cluster().transport().unwrap().stop().await;
+    nodes[2].cluster().local.transport().unwrap().stop().await;
     let replaced = status.wait_for(|now| now.leader().is_some_and(|one| one.node_id != NodeId(3)));
     timeout(LONG, replaced).await.unwrap().unwrap();
     // The default elects after at most a second.

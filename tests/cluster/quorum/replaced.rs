@@ -113,7 +113,7 @@ async fn a_fencing_that_the_node_applies_closes_no_connection() {
         .with_broker_id(BrokerId(3))
         .with_broker_epoch(image().broker(NodeId(3)).unwrap().epoch.0)
         .with_want_fence(true);
-    let controllers = nodes[0].cluster().controllers();
+    let controllers = nodes[0].cluster().controllers.clone();
     let fenced = controllers.request(Request::BrokerHeartbeat(fence), None, Instant::now() + LONG);
     let (_, index) = fenced.await.unwrap();
     eventually("the broker is unfenced", || {
@@ -156,7 +156,7 @@ async fn an_isolated_leader_closes_only_the_connections_whose_writes_it_rejects(
     let nodes = cluster.three(&[]).await;
     let leader = &nodes[replicated(&nodes).await as usize - 1];
     let (mut writer, mut idle) = (leader.connect().await, leader.connect().await);
-    leader.cluster().transport().cloned().expect("it has one").stop().await;
+    leader.cluster().local.transport().cloned().expect("it has one").stop().await;
     let partitions = &leader.node.context().partitions;
     let topic = leader.node.context().image().topic_by_name("t").unwrap().id;
     let id =
@@ -179,7 +179,7 @@ async fn an_isolated_node_closes_the_connection_of_a_client_that_seeks_its_coord
     let mut connection = nodes[0].connect().await;
     let find = async {
         while call(&mut connection, &request, 3).await.error_code != 0 {}
-        nodes[0].cluster().transport().cloned().expect("it has one").stop().await;
+        nodes[0].cluster().local.transport().cloned().expect("it has one").stop().await;
         let partitions = &nodes[0].node.context().partitions;
         eventually("it is out of touch", || partitions.is_out_of_touch().then_some(())).await;
         loop {

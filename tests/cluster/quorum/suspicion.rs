@@ -53,7 +53,7 @@ async fn the_first_answer_after_a_leader_has_fallen_silent_names_another() {
     let clients: Vec<_> = others.iter().map(|id| nodes[*id as usize - 1].client()).collect();
 
     // As if its process were stopped: it is there, and nobody hears of it.
-    let transport = nodes[silent as usize - 1].cluster().transport().cloned();
+    let transport = nodes[silent as usize - 1].cluster().local.transport().cloned();
     transport.expect("it has one").stop().await;
 
     for client in &clients {
@@ -62,8 +62,9 @@ async fn the_first_answer_after_a_leader_has_fallen_silent_names_another() {
     }
     let image = nodes[others[0] as usize - 1].node.context().image();
     assert!(image.broker(NodeId(silent)).unwrap().fenced);
-    let counted =
-        || others.iter().map(|id| nodes[*id as usize - 1].cluster().silenced()).sum::<u64>();
+    let counted = || {
+        others.iter().map(|id| nodes[*id as usize - 1].cluster().fencer.fenced_count()).sum::<u64>()
+    };
     assert_eq!(eventually("it is counted", || Some(counted()).filter(|sum| *sum > 0)).await, 1);
 }
 
@@ -116,7 +117,7 @@ async fn a_node_that_is_cut_off_does_not_say_that_a_topic_is_not_there() {
     assert_eq!(code, ResponseError::UnknownTopicOrPartition.code());
     assert!(controller > 0);
 
-    let transport = nodes[2].cluster().transport().cloned();
+    let transport = nodes[2].cluster().local.transport().cloned();
     transport.expect("it has one").stop().await;
     nodes[0].create_topic("new").await;
     let mut status = nodes[2].node.context().quorum.watch_status();
@@ -145,7 +146,7 @@ async fn an_isolated_leader_does_not_report_a_later_offset_as_out_of_range() {
     let confirmed = async { while error_at(5).await != Some(ResponseError::OffsetOutOfRange) {} };
     timeout(LONG, confirmed).await.unwrap();
 
-    leader.cluster().transport().cloned().expect("it has one").stop().await;
+    leader.cluster().local.transport().cloned().expect("it has one").stop().await;
     assert_eq!(error_at(5).await, Some(ResponseError::NotLeaderOrFollower));
 }
 
@@ -165,7 +166,7 @@ async fn a_node_that_is_cut_off_names_no_leader_that_it_does_not_reach() {
     };
     assert_eq!(told().await, (0, first as i32));
 
-    let transport = cut_off.cluster().transport().cloned();
+    let transport = cut_off.cluster().local.transport().cloned();
     transport.expect("it has one").stop().await;
     let mut status = cut_off.node.context().quorum.watch_status();
     let alone = status.wait_for(|status| status.leader().is_none());
@@ -177,7 +178,7 @@ async fn a_node_that_is_cut_off_names_no_leader_that_it_does_not_reach() {
 async fn a_node_that_comes_back_with_another_disk_need_not_wait_for_its_former_self() {
     let cluster = TestCluster::new(4);
     let nodes = cluster.three(&ENDLESS).await;
-    let transport = nodes[2].cluster().transport().cloned();
+    let transport = nodes[2].cluster().local.transport().cloned();
     transport.expect("it has one").stop().await;
     let anew = cluster.start_at(3, cluster.port(4), &Machine::default(), &[1, 2]);
     anew.serves().await.stop().await;
@@ -193,7 +194,7 @@ async fn others_lead_while_a_node_recovers_that_was_back_before_its_silence_was_
     write(&nodes[0].client(), "t", 1, 1).await;
     let (node, machine) = (nodes.remove(crashed as usize - 1), &machines[crashed as usize - 1]);
     // It neither takes its leave, nor are its logs known to be whole.
-    let transport = node.cluster().transport().cloned();
+    let transport = node.cluster().local.transport().cloned();
     transport.expect("it has one").stop().await;
     node.stop().await;
     machine.first().remove_file(".kafka_cleanshutdown").unwrap();
@@ -302,7 +303,7 @@ mod timed {
         let nodes = cluster.three(&ENDLESS).await;
         let leader = replicated(&nodes).await as usize;
         let mut stream = nodes[leader % 3].connect().await;
-        nodes[(leader + 1) % 3].cluster().transport().cloned().unwrap().stop().await;
+        nodes[(leader + 1) % 3].cluster().local.transport().cloned().unwrap().stop().await;
         let request = metadata_of("t");
         let response = timeout(Duration::from_secs(2), call(&mut stream, &request, 12)).await;
         assert_eq!(response.unwrap().topics[0].partitions[0].leader_id.0, leader as i32);
@@ -314,7 +315,7 @@ mod timed {
         let cluster = TestCluster::new(3);
         let nodes = cluster.three(&ENDLESS).await;
         let leader = replicated(&nodes).await as usize;
-        let transport = nodes[leader - 1].cluster().transport().cloned();
+        let transport = nodes[leader - 1].cluster().local.transport().cloned();
         transport.expect("it has one").stop().await;
         nodes[leader % 3].client().refresh_all().await.unwrap();
         // A client that has heard of no other node yet.
@@ -332,7 +333,7 @@ mod timed {
         let client = nodes[leader as usize % 3].client();
         client.refresh_all().await.unwrap();
         let transport =
-            nodes[leader as usize - 1].cluster().transport().cloned().expect("it has one");
+            nodes[leader as usize - 1].cluster().local.transport().cloned().expect("it has one");
         // Each time there is a pause before the next attempt to connect.
         for _ in 0..5 {
             transport.disconnect(NodeId(leader % 3 + 1), "a test");

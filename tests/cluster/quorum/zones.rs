@@ -1,6 +1,6 @@
 //! Voters across racks, and the warnings about the loss of one.
 
-use ottla_cluster::VotersChange::Add;
+use ottla_cluster::{NodeSummary, VotersChange::Add};
 
 use crate::common::{Machine, TestCluster, TestNode, eventually, record};
 
@@ -38,7 +38,8 @@ async fn await_metric(nodes: &[TestNode], name: &str, value: f64) {
 /// Waits until every node has applied what the first has, because a command may ask any of them.
 async fn await_metadata(nodes: &[TestNode]) {
     let commit = nodes[0].describe().await.commit;
-    let is_applied = || nodes.iter().all(|node| node.cluster().summary().applied >= commit);
+    let is_applied =
+        || nodes.iter().all(|node| NodeSummary::of(&node.cluster().local).applied >= commit);
     eventually("the nodes apply the metadata", || is_applied().then_some(())).await;
 }
 

@@ -46,7 +46,7 @@ async fn metrics_and_commands_agree_on_how_far_a_replica_is_behind() {
     assert_eq!(follower["lag_records"], RECORDS);
     assert_eq!(follower["lag_bytes"].as_f64(), Some(bytes));
 
-    let status = leader.cluster().cluster_summary(Instant::now() + LONG).await;
+    let status = leader.cluster().metrics.cluster_summary(Instant::now() + LONG).await;
     let of = |id: u32| status.nodes.iter().find(|one| one.node == id).unwrap();
     assert_eq!((of(away).lag.records, of(away).lag.bytes), (RECORDS as u64, bytes as u64));
     assert!(of(leads).figures.as_ref().unwrap().sent_bytes as f64 > written);

@@ -17,6 +17,7 @@ use kafka_protocol::{
     records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType},
 };
 use ottla_client::{Client, Lane, NewTopic, Target};
+use ottla_cluster::NodeSummary;
 use ottla_controller::Request;
 use ottla_core::base::TopicId;
 use tokio::{
@@ -336,7 +337,8 @@ async fn metadata_changes_while_the_former_controller_closes_its_logs() {
     let stops = nodes.remove(usize::try_from(former).unwrap() - 1);
     let held = stops.hold_logs();
     let stopping = tokio::spawn(stops.stop());
-    let leader = || nodes[0].cluster().summary().leader.filter(|leader| *leader != former);
+    let leader =
+        || NodeSummary::of(&nodes[0].cluster().local).leader.filter(|leader| *leader != former);
     eventually("another leads", leader).await;
     nodes[0].create_topic("meanwhile").await;
     assert!(!stopping.is_finished());

@@ -240,7 +240,7 @@ async fn the_tail_of_a_lost_leader_is_cut() {
     let lost = three.leader(1);
     write(&three.node(lost).client(), Acks::All, 10, 300).await;
     // Clients still reach it, and no node does.
-    let transport = three.node(lost).cluster().transport().cloned();
+    let transport = three.node(lost).cluster().local.transport().cloned();
     let client = three.node(lost).client();
     client.topic(TOPIC).await.unwrap();
     transport.expect("it has one").stop().await;

@@ -65,7 +65,7 @@ async fn a_replica_out_of_sync_leads_only_where_the_topic_allows_it_and_is_count
         wait_for(&third, name, |one| one.leader == Some(NodeId(1)) && one.isr.len() == 1).await;
         write(&client, name).await;
     }
-    first.cluster().transport().expect("it has one").stop().await;
+    first.cluster().local.transport().expect("it has one").stop().await;
 
     let second = start(2).serves().await;
     wait_for(&third, "unclean", |one| one.leader == Some(NodeId(2))).await;
@@ -88,7 +88,7 @@ async fn a_staggered_power_failure_resumes_with_all_records_once_a_candidate_tim
     wait_for(&nodes[1], "t", |one| one.isr.len() == 2).await;
     write(&nodes[0].client(), "t").await;
     for node in &nodes {
-        node.cluster().transport().expect("it has one").stop().await;
+        node.cluster().local.transport().expect("it has one").stop().await;
     }
 
     // A snapshot of a running node is what a crash leaves.

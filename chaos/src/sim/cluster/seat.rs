@@ -605,7 +605,7 @@ async fn answer(operator: Operator, mut asked: mpsc::UnboundedReceiver<Ask>) {
             VoterChange::Remove => VotersChange::Remove,
         };
         let until = Instant::now() + within;
-        let _ = answer.send(cluster.change_voters(change, NodeId(node), None, until).await);
+        let _ = answer.send(cluster.members.change_voters(change, NodeId(node), None, until).await);
     }
 }
 
@@ -614,7 +614,7 @@ async fn found(operator: Operator, voters: BTreeSet<NodeId>) {
     loop {
         sleep(FOUNDING).await;
         let Some(cluster) = operator.cluster() else { continue };
-        match cluster.bootstrap(&voters).await {
+        match cluster.formation.bootstrap(&voters).await {
             Ok(_) | Err(ottla_cluster::BootstrapError::Exists { .. }) => return,
             Err(error) => info!(%error, "not bootstrapped yet"),
         }

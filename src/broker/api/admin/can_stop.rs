@@ -21,7 +21,7 @@ pub(crate) async fn check(context: &RequestContext, field: &[u8]) -> Result<Vec<
         WireError::new(ResponseError::InvalidRequest, message)
     })?;
     let is_visible = |name: &str| context.may(Operation::Describe, Resource::topic(name));
-    let verdict = context.cluster.can_stop(request, is_visible).await;
+    let verdict = context.cluster.health.can_stop(request, is_visible).await;
     let verdict = verdict
         .map_err(|error| WireError::new(ResponseError::BrokerIdNotRegistered, error.to_string()))?;
     serde_json::to_vec(&verdict)

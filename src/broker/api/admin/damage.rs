@@ -68,7 +68,8 @@ async fn problems(
         None => None,
     };
     let is_visible = |name: &str| context.may(Operation::Describe, Resource::topic(name));
-    Ok(DamageSurvey::new(&context.cluster, &image, deadline).problems(topic, is_visible).await)
+    let survey = DamageSurvey::new(&context.cluster.replica_calls, &image, deadline);
+    Ok(survey.problems(topic, is_visible).await)
 }
 
 async fn describe(
@@ -81,7 +82,7 @@ async fn describe(
         context.authorize(Operation::Describe, Resource::topic(&topic))?;
         ids.extend(find(&image, &topic, partition));
     }
-    Ok(DamageSurvey::new(&context.cluster, &image, deadline).describe(&ids).await)
+    Ok(DamageSurvey::new(&context.cluster.replica_calls, &image, deadline).describe(&ids).await)
 }
 
 async fn accept_loss(
@@ -97,7 +98,7 @@ async fn accept_loss(
     let work = async {
         let id = find(&context.image(), topic, partition).ok_or(E::UnknownTopicOrPartition)?;
         let ranges = ranges.iter().map(|range| Offset(range.start)..Offset(range.end)).collect();
-        match context.cluster.accept_loss(node, id, ranges, deadline).await {
+        match context.cluster.replica_calls.accept_loss(node, id, ranges, deadline).await {
             Ok(lost) => Ok(lost.into_iter().map(|range| range.start.0..range.end.0).collect()),
             Err(ReplicaCallError::NothingLost { .. }) => Ok(Vec::new()),
             Err(error @ ReplicaCallError::Unreachable { .. }) => {

@@ -15,7 +15,7 @@ use std::{
 
 use futures::future::join_all;
 use kafka_protocol::messages::BrokerId;
-use ottla_cluster::{Cluster, SUSPICION_MAX};
+use ottla_cluster::{Contacts, SUSPICION_MAX};
 use ottla_core::base::NodeId;
 use ottla_metadata::{MetadataImage, Topic};
 use parking_lot::Mutex;
@@ -80,11 +80,12 @@ impl Context {
         &self,
         named: impl Fn(&MetadataImage) -> BTreeSet<NodeId>,
     ) -> Arc<MetadataImage> {
-        self.cluster.yield_to_exit_watch().await;
+        self.cluster.exit_watch.yield_to_watches().await;
+        let contacts = &self.cluster.contacts;
         let (arrived, mut settled) = (Instant::now(), BTreeSet::from([self.node_id()]));
         // The successor of a fenced leader may be suspect too.
         loop {
-            let (image, suspects) = (self.image(), self.cluster.suspects());
+            let (image, suspects) = (self.image(), contacts.suspects());
             let has_controller = active_controller(self).is_some();
             if has_controller && suspects.is_empty() {
                 self.out_of_reach.0.lock().clear();
@@ -99,8 +100,7 @@ impl Context {
                 let is_suspect = probes_all || suspects.contains_key(&node);
                 if is_suspect && !is_gone(&image, node) && settled.insert(node) {
                     let longest = arrived + SUSPICION_MAX;
-                    let end =
-                        suspects.get(&node).map(|since| *since + self.cluster.suspicion_max());
+                    let end = suspects.get(&node).map(|since| *since + contacts.suspicion_max());
                     waits.push(self.settle(node, end.map_or(longest, |end| end.min(longest))));
                 }
             }
@@ -128,10 +128,12 @@ impl Context {
         let soon = started + SHORT_WAIT;
         let expiry = async {
             sleep_until(if is_brief { soon } else { deadline.max(soon) }).await;
-            let round_trip = self.cluster.round_trips().get(&node).copied().unwrap_or_default();
+            let round_trip =
+                self.cluster.local.round_trips().get(&node).copied().unwrap_or_default();
             sleep_until(started + SUSPICION_MAX.min(ROUND_TRIPS_MIN * round_trip)).await;
         };
-        let probe = self.probes.join_or_start(node, || probe(self.cluster.clone(), node));
+        let probe =
+            self.probes.join_or_start(node, || probe(Arc::clone(&self.cluster.contacts), node));
         let is_out = tokio::select! {
             () = probe => false,
             () = self.published.wait_until(|image| is_gone(image, node)) => false,
@@ -152,10 +154,10 @@ fn is_gone(image: &MetadataImage, node: NodeId) -> bool {
 
 /// Completes when `node` reports that its logs are open. It has no overall deadline, because each
 /// request that shares it has its own.
-async fn probe(cluster: Cluster, node: NodeId) {
+async fn probe(contacts: Arc<Contacts>, node: NodeId) {
     loop {
         let deadline = Instant::now() + SUSPICION_MAX;
-        if timeout_at(deadline, cluster.wait_for(node, deadline)).await.is_ok() {
+        if timeout_at(deadline, contacts.wait_for(node, deadline)).await.is_ok() {
             return;
         }
     }

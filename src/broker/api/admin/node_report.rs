@@ -192,7 +192,7 @@ async fn report(context: &RequestContext) -> Option<Fields> {
     };
     let (of_host, mut health, slow_followers) =
         context.partitions.blocking().run(inspect).await.ok()?;
-    let clock = context.cluster.clock();
+    let clock = context.cluster.clocks.clock();
     health.clock_problem = clock.and_then(|clock| clock.problem());
     let directories = context.partitions.working_directories();
     let full = directories.filter_map(|one| Some((one.location(), one.shortage()?.to_string())));

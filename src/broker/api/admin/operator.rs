@@ -35,7 +35,7 @@ async fn json(context: &Context, report: Report, deadline: Instant) -> Result<Ve
     let encoded = match report {
         Report::Probe => Ok(Vec::new()),
         Report::Quorum => {
-            let quorum = context.cluster.describe(deadline).await;
+            let quorum = context.cluster.members.describe(deadline).await;
             serde_json::to_vec(&QuorumSummary::from(&quorum.map_err(|error| unanswered(&error))?))
         }
         Report::Status => serde_json::to_vec(&context.cluster.status(deadline).await),

@@ -94,7 +94,7 @@ async fn quorum_response(
         return operator::report(context, query).await;
     }
     let version = context.version;
-    match context.cluster.describe(Instant::now() + PATIENCE).await {
+    match context.cluster.members.describe(Instant::now() + PATIENCE).await {
         Ok(quorum) => {
             describe(&context.image(), &quorum, context.clock.wall_ms(), request, version)
         }
@@ -261,7 +261,7 @@ pub(crate) async fn unregister_controller(
 }
 
 async fn unregister_former_voter(context: &RequestContext, id: i32) -> Result<(), WireError> {
-    let quorum = context.cluster.describe(Instant::now() + PATIENCE).await;
+    let quorum = context.cluster.members.describe(Instant::now() + PATIENCE).await;
     check_former_voter(&context.image(), &quorum.map_err(|error| unanswered(&error))?, id)?;
     if !u32::try_from(id).is_ok_and(|id| context.image().is_controller_only(NodeId(id))) {
         return Ok(());
@@ -322,7 +322,8 @@ async fn change_voters(context: &Context, asked: Change<'_>) -> Result<(), WireE
     } else if asked.directory.is_nil() {
         directory = None;
     }
-    let changing = context.cluster.change_voters(change, NodeId(node), directory, asked.deadline);
+    let changing =
+        context.cluster.members.change_voters(change, NodeId(node), directory, asked.deadline);
     changing.await.map_err(|error| match error {
         VotersError::Refused(why) => WireError::new(ResponseError::InvalidRequest, why),
         VotersError::Leader(error) => unanswered(&error),
@@ -336,7 +337,8 @@ async fn check_not_applied(
     node: u32,
 ) -> Result<(), WireError> {
     let directory = DirectoryId(asked.directory);
-    let quorum = context.cluster.describe(asked.deadline).await.map_err(|e| unanswered(&e))?;
+    let quorum =
+        context.cluster.members.describe(asked.deadline).await.map_err(|e| unanswered(&e))?;
     let is_meant = |one: &&Replica| one.node == node && one.directory_id() == directory;
     let is_voter = quorum.replicas.iter().find(is_meant).map(|replica| replica.is_voter);
     let is_id_taken = quorum.replicas.iter().any(|one| one.node == node && one.is_voter);

@@ -64,7 +64,7 @@ pub struct ContextParts {
     /// The active controller, wherever it is.
     pub controllers: Controllers,
     /// This node's part in the cluster.
-    pub cluster: Cluster,
+    pub cluster: Arc<Cluster>,
     /// The replicas of this node.
     pub partitions: Arc<Partitions>,
     /// The group coordinator.

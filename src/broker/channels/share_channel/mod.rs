@@ -27,7 +27,7 @@ use futures::{
     future::{BoxFuture, join_all},
 };
 use metrics::{Counter, counter, describe_counter};
-use ottla_cluster::{Cluster, view::Published};
+use ottla_cluster::{ChannelCalls, Controllers, view::Published};
 use ottla_coordinators::{
     coordinator::{self, Runtime},
     share::{
@@ -76,7 +76,8 @@ pub struct Routes {
     pub published: Published,
     pub partitions: Arc<Partitions>,
     pub quorum: Handle,
-    pub cluster: Cluster,
+    pub controllers: Controllers,
+    pub peer_calls: Arc<ChannelCalls>,
 }
 
 /// This node's share coordinator, and its routes to other nodes. Cheap to clone.
@@ -145,7 +146,7 @@ impl ShareChannel {
         );
         let shared = Arc::new_cyclic(|shared| Shared {
             runtime: runtime(shared),
-            peers: Arc::new(Peers::new(routes.cluster.clone())),
+            peers: Arc::new(Peers::new(Arc::clone(&routes.peer_calls))),
             routes: Arc::clone(&routes),
             config,
             clock: Arc::clone(&clock),
@@ -160,7 +161,7 @@ impl ShareChannel {
         // Weak, because this holds the cluster.
         let weak = Arc::downgrade(&shared);
         let serve = move |request| serve(Weak::clone(&weak), request).boxed();
-        shared.routes.cluster.serve_shares(Arc::new(serve));
+        shared.routes.peer_calls.serve(Arc::new(serve));
         Self(shared)
     }
 

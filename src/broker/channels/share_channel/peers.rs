@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
-use ottla_cluster::Cluster;
+use ottla_cluster::ChannelCalls;
 use ottla_coordinators::share::StateError;
 use ottla_core::{base::NodeId, protocol::ResponseError};
 use parking_lot::Mutex;
@@ -21,14 +21,14 @@ struct Queued {
 }
 
 pub(super) struct Peers {
-    cluster: Cluster,
+    peer_calls: Arc<ChannelCalls>,
     /// A node has an entry while a task is about to send its calls.
     queued: Mutex<BTreeMap<NodeId, Vec<Queued>>>,
 }
 
 impl Peers {
-    pub(super) fn new(cluster: Cluster) -> Self {
-        Self { cluster, queued: Mutex::default() }
+    pub(super) fn new(peer_calls: Arc<ChannelCalls>) -> Self {
+        Self { peer_calls, queued: Mutex::default() }
     }
 
     /// After `NetworkException`, the call may still take effect.
@@ -78,7 +78,7 @@ impl Peers {
         let Some(deadline) = request.iter().map(|queued| queued.deadline).max() else { return };
         let (calls, callers): (Vec<_>, Vec<_>) =
             request.into_iter().map(|queued| (queued.call, queued.reply)).unzip();
-        let response = self.cluster.call_shares(node, wire::encode_calls(calls), deadline).await;
+        let response = self.peer_calls.call(node, wire::encode_calls(calls), deadline).await;
         let replies = response.and_then(wire::decode_replies);
         let replies = replies.filter(|replies| replies.len() == callers.len());
         for (caller, reply) in callers.into_iter().zip(replies.unwrap_or_default()) {

@@ -81,7 +81,7 @@ impl ShareChannel {
             return Err(StateError::new(ResponseError::UnsupportedVersion, message));
         }
         let request = CreateTopicsRequest::default().with_topics(vec![topic]).into_request();
-        let response = routes.cluster.controllers().request(request, None, deadline).await;
+        let response = routes.controllers.request(request, None, deadline).await;
         let (response, _) = response
             .map_err(|error| StateError::new(ResponseError::NotController, error.to_string()))?;
         let result =

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use ottla_cluster::{Cluster, view::Published};
+use ottla_cluster::{ChannelCalls, view::Published};
 use ottla_coordinators::{
     group::{self, Groups},
     transaction::{Request, WriteMarkers},
@@ -40,7 +40,7 @@ pub struct Leaders {
     pub partitions: Arc<Partitions>,
     pub groups: Groups,
     pub quorum: Handle,
-    pub cluster: Cluster,
+    pub peer_calls: Arc<ChannelCalls>,
 }
 
 impl Leaders {
@@ -157,7 +157,7 @@ impl Leaders {
         call: Call,
         deadline: Instant,
     ) -> Vec<Result<(), ResponseError>> {
-        let response = self.cluster.call_transactions(node, call.to_bytes(), deadline).await;
+        let response = self.peer_calls.call(node, call.to_bytes(), deadline).await;
         let (results, count) = (response.and_then(wire::decode_results), call.partition_count());
         let results = results.filter(|results| results.len() == count);
         results.unwrap_or_else(|| vec![Err(ResponseError::NetworkException); count])

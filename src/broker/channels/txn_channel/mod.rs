@@ -104,7 +104,7 @@ impl TxnChannel {
         // Weak, because this holds the cluster.
         let weak = Arc::downgrade(&shared);
         let serve = move |request| serve(Weak::clone(&weak), request).boxed();
-        shared.leaders.cluster.serve_transactions(Arc::new(serve));
+        shared.leaders.peer_calls.serve(Arc::new(serve));
         Self(shared)
     }
 

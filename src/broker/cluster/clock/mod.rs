@@ -5,7 +5,10 @@
 
 mod trust;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use arc_swap::ArcSwapOption;
 use ottla_core::base::{Clock, NodeId};
@@ -15,7 +18,7 @@ use tokio::{sync::Notify, time::Instant};
 pub(crate) use self::trust::Verdict;
 pub use self::trust::{Distrust, Limits, ROUND_TRIP_MAX_MS, Reading, Trust, Vote};
 use super::{
-    Cluster,
+    LocalNode,
     wire::{Answer, Ask, ClockVote, Inquire},
 };
 
@@ -111,19 +114,29 @@ impl Clock for Timestamps {
     }
 }
 
-impl Cluster {
+/// Reports this node's time to its peers, and requests theirs.
+pub struct ClockExchange {
+    local: Arc<LocalNode>,
+    clock: OnceLock<Arc<NodeClock>>,
+}
+
+impl ClockExchange {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Arc<Self> {
+        Arc::new(Self { local, clock: OnceLock::new() })
+    }
+
     /// Sets the clock that this node reports to its peers. Only the first call has an effect.
-    pub fn serve_clock(&self, clock: Arc<NodeClock>) {
-        drop(self.0.clock.set(clock));
+    pub fn serve(&self, clock: Arc<NodeClock>) {
+        drop(self.clock.set(clock));
     }
 
     pub fn clock(&self) -> Option<&NodeClock> {
-        self.0.clock.get().map(Arc::as_ref)
+        self.clock.get().map(Arc::as_ref)
     }
 
     /// Requests a voter's vote, and those that it relays. Empty if it does not respond.
     pub async fn request_times(&self, voter: NodeId, deadline: Instant) -> BTreeMap<NodeId, Vote> {
-        let response = self.ask(voter, Ask::Inquire(Inquire {}), deadline).await;
+        let response = self.local.request(voter, Ask::Inquire(Inquire {}), deadline).await;
         let Ok(Answer::Standing(standing)) = response else { return BTreeMap::new() };
         let relayed = standing.clock.relayed_ms.iter();
         let mut votes: BTreeMap<_, _> =
@@ -132,7 +145,7 @@ impl Cluster {
         votes
     }
 
-    pub(super) fn clock_vote(&self) -> ClockVote {
+    pub(super) fn vote(&self) -> ClockVote {
         let Some(clock) = self.clock() else { return ClockVote::default() };
         let vote = clock.judge(|verdict, now| {
             // After a suspend the samples are wrong too, so a node that abstains relays nothing.

@@ -3,15 +3,16 @@
 //! Two quorums that share a cluster secret have the same cluster ID, so their nodes accept each
 //! other's connections. A member with a leader does not need its seeds, and would never notice.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use ottla_core::config::Address;
 use ottla_metadata::CLUSTER_LISTENER;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::formation::{RESPONSE_TIMEOUT, Seed};
-use crate::Cluster;
+use super::seeds::{RESPONSE_TIMEOUT, Seed, Seeds};
+use crate::{LocalNode, Members};
 
 /// Lets nodes that start together register, so that their addresses need no request.
 const FIRST_DELAY: Duration = Duration::from_secs(5);
@@ -23,10 +24,31 @@ enum Membership {
     Unknown,
 }
 
-impl Cluster {
+/// Checks that the seeds belong to this node's quorum.
+pub struct ForeignSeeds {
+    local: Arc<LocalNode>,
+    seeds: Arc<Seeds>,
+    members: Arc<Members>,
+    /// Set while a seed belongs to another quorum.
+    warning: Mutex<Option<String>>,
+}
+
+impl ForeignSeeds {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        seeds: Arc<Seeds>,
+        members: Arc<Members>,
+    ) -> Arc<Self> {
+        Arc::new(Self { local, seeds, members, warning: Mutex::default() })
+    }
+
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.warning.lock().clone()
+    }
+
     /// Checks each seed until it is known to belong to this node's quorum, or the task is aborted.
-    pub async fn report_foreign_seeds(self) {
-        let (mut pending, mut delay) = (self.0.config.seeds.clone(), FIRST_DELAY);
+    pub async fn run(self: Arc<Self>) {
+        let (mut pending, mut delay) = (self.local.config().seeds.clone(), FIRST_DELAY);
         while !pending.is_empty() {
             sleep(delay).await;
             delay = INTERVAL_MAX.min(delay * 2);
@@ -46,10 +68,10 @@ impl Cluster {
                      correct the seeds, or stop all nodes of the quorum that was formed by mistake, \
                      wipe their data directories and start them with the other quorum's seeds",
                     foreign.join(", "),
-                    self.node_id()
+                    self.local.node_id()
                 )
             });
-            let previous = std::mem::replace(&mut *self.0.seed_warning.lock(), warning.clone());
+            let previous = std::mem::replace(&mut *self.warning.lock(), warning.clone());
             if let Some(warning) = warning.filter(|it| previous.as_ref() != Some(it)) {
                 warn!("{warning}");
             }
@@ -60,14 +82,14 @@ impl Cluster {
         if self.is_registered_address(seed) {
             return Membership::Own;
         }
-        let (peer, standing) = match self.ask_seed(seed).await {
+        let (peer, standing) = match self.seeds.poll(seed).await {
             Seed::Oneself => return Membership::Own,
             Seed::Silent(_) => return Membership::Unknown,
             Seed::Node(peer, standing) => (peer, standing),
         };
         let Some(leader) = standing.leader else { return Membership::Unknown };
         // This node's own configuration may lack a seed that has just joined.
-        let Ok(own) = self.describe(Instant::now() + RESPONSE_TIMEOUT).await else {
+        let Ok(own) = self.members.describe(Instant::now() + RESPONSE_TIMEOUT).await else {
             return Membership::Unknown;
         };
         if own.replicas.iter().any(|it| it.directory_id() == peer.directory_id) {
@@ -81,7 +103,7 @@ impl Cluster {
     }
 
     fn is_registered_address(&self, seed: &Address) -> bool {
-        let Some(quorum) = self.quorum() else { return false };
+        let Some(quorum) = self.local.quorum() else { return false };
         let image = quorum.image();
         let mut endpoints = image.nodes().filter_map(|node| node.endpoint(CLUSTER_LISTENER));
         endpoints.any(|it| it.host == seed.host && u16::try_from(it.port) == Ok(seed.port))

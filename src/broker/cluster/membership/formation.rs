@@ -1,65 +1,53 @@
-//! A node that belongs to no cluster yet: what it has promised, and how it comes into one.
+//! How a node without metadata comes into a cluster: as an initial voter, or by joining one.
+//!
+//! [`Formation`] owns the node's [`Stage`] and its evidence that a cluster already exists. It grants
+//! no reservation for a bootstrap while it has such evidence, or while a seed does not respond.
+//! `bootstrap` and `self_bootstrap` coordinate a bootstrap.
+
+pub(crate) mod bootstrap;
+pub(crate) mod self_bootstrap;
+mod stage;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use futures::future::join_all;
 use ottla_core::{base::NodeId, config::Address};
-use ottla_quorum::{Bootstrap, Configuration, Member, Origin};
-use ottla_transport::{ConnectError, PeerInfo, RefuseError, Transport};
+use ottla_quorum::{Bootstrap, Handle, Member, Origin};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 use tracing::{info, warn};
 
+use self::{self_bootstrap::check_proposal, stage::Stage};
 use super::{
-    leaderless::RECOVERY_ADVICE,
     rejoin::{RESTORE_ADVICE, damaged_store},
-    self_bootstrap::check_proposal,
-    stage::Stage,
+    seeds::{RESPONSE_TIMEOUT, Seed, Seeds, diagnose},
 };
 use crate::{
-    Cluster,
-    leader::AskError,
-    reports::diagnosis::{Cause, Diagnosis, Unreachable},
-    wire::{
-        Answer, Ask, Found, Inquire, Join, Joined, Leader, MigrationStage, Participant, Promise,
-        Standing, UnusedNode,
-    },
+    LocalNode,
+    reports::diagnosis::{Cause, Unreachable},
+    wire::{Answer, Done, Found, Join, Joined, Participant, Promise},
 };
 
-/// The pause between two looks around.
+/// The pause between two polls of the seeds.
 const ROUND: Duration = Duration::from_millis(500);
-/// How long one node may take to respond.
-pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after a node began whoever keeps a connection to it has dialed it again: the longest
 /// pause between two attempts, one that fails, and some more.
 const DIALED: Duration = Duration::from_millis(2500);
-/// How long a leader may take to admit a node.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an election and the admission of many nodes may take before the wait is a warning.
 const TRANSIENT_MAX: Duration = Duration::from_secs(30);
 
 /// The node's [`Stage`], shared between the tasks that advance it.
 #[derive(Debug)]
-pub(crate) struct Formation(watch::Sender<Stage>);
+struct SharedStage(watch::Sender<Stage>);
 
-impl Default for Formation {
-    fn default() -> Self {
-        Self(watch::Sender::new(Stage::Waiting(None)))
-    }
-}
-
-impl Formation {
-    pub(crate) fn belongs(&self) {
-        self.0.send_replace(Stage::Member);
-    }
-
-    pub(crate) fn is_member(&self) -> bool {
+impl SharedStage {
+    fn is_member(&self) -> bool {
         *self.0.borrow() == Stage::Member
     }
 
@@ -74,12 +62,12 @@ impl Formation {
         self.update(|stage| stage.reserve(id, proposal, Instant::now()))
     }
 
-    pub(crate) fn name(&self, id: &[u8], bootstrap: Bootstrap) -> Result<(), &'static str> {
+    fn name(&self, id: &[u8], bootstrap: Bootstrap) -> Result<(), &'static str> {
         self.update(|stage| stage.name(id, bootstrap, Instant::now()))
     }
 
     /// Waits until the node takes part.
-    pub(crate) async fn wait_member(&self) {
+    async fn wait_member(&self) {
         // The sender lives in `self`, so this cannot fail.
         let _ = self.0.subscribe().wait_for(|stage| *stage == Stage::Member).await;
     }
@@ -108,29 +96,57 @@ impl Formation {
     }
 }
 
-/// What was found at a seed.
-pub(crate) enum Seed {
-    /// This node itself.
-    Oneself,
-    /// A node, and how it stands.
-    Node(Arc<PeerInfo>, Standing),
-    /// No node could be reached.
-    Silent(Unreachable),
+/// Bootstraps a cluster, or joins one.
+pub struct Formation {
+    local: Arc<LocalNode>,
+    seeds: Arc<Seeds>,
+    blocker: Arc<LastBlocker>,
+    started: Instant,
+    stage: SharedStage,
+    /// A local directory that an existing cluster has used. It rules out a bootstrap.
+    used_directory: OnceLock<String>,
+    /// Why the metadata store could not be read when the node started.
+    store_damage: OnceLock<String>,
+    /// `ottla.bootstrap.voters`. Set once the node has found that it never had a metadata store.
+    bootstrap_voters: OnceLock<BTreeSet<NodeId>>,
 }
 
-impl Seed {
-    /// A node that belongs to a cluster.
-    fn member(&self) -> Option<(&PeerInfo, &Standing)> {
-        match self {
-            Self::Node(peer, standing) if standing.is_member => Some((peer, standing)),
-            _ => None,
+impl Formation {
+    pub(crate) fn new(local: Arc<LocalNode>, seeds: Arc<Seeds>, blocker: Arc<LastBlocker>) -> Self {
+        Self {
+            local,
+            seeds,
+            blocker,
+            started: Instant::now(),
+            stage: SharedStage(watch::Sender::new(Stage::Waiting(None))),
+            used_directory: OnceLock::new(),
+            store_damage: OnceLock::new(),
+            bootstrap_voters: OnceLock::new(),
         }
     }
-}
 
-impl Cluster {
-    /// Waits until this node is an initial voter or a leader has admitted it. `say` receives what
-    /// it is waiting for.
+    /// Records that an existing cluster has used the directory at `location`. Once.
+    pub fn set_used_directory(&self, location: String) {
+        drop(self.used_directory.set(location));
+    }
+
+    /// Records why the metadata store cannot be read. It rules out a bootstrap. Once.
+    pub fn set_store_damage(&self, cause: String) {
+        drop(self.store_damage.set(cause));
+    }
+
+    pub(crate) fn has_damaged_store(&self) -> bool {
+        self.store_damage.get().is_some()
+    }
+
+    /// Makes this node a member, which takes part in the cluster through `quorum`. Once.
+    pub fn complete(&self, quorum: Handle) {
+        self.local.set_quorum(quorum);
+        self.stage.0.send_replace(Stage::Member);
+    }
+
+    /// Waits until this node is an initial voter or a leader has admitted it. `report` receives
+    /// what it is waiting for.
     ///
     /// If `has_lost_store` is set, this node's directory was a member before, so the node requests
     /// a peer id that was never used. Unless `voters` is empty, they bootstrap a cluster once all of
@@ -139,124 +155,47 @@ impl Cluster {
         &self,
         has_lost_store: bool,
         voters: BTreeSet<NodeId>,
-        say: impl Fn(String) + Sync,
+        report: impl Fn(String) + Sync,
     ) -> Origin {
         if !has_lost_store {
-            drop(self.0.bootstrap_voters.set(voters));
+            drop(self.bootstrap_voters.set(voters));
         }
         let search = async {
             let mut log = BlockerLog::default();
             loop {
-                let blocker = match self.look_around(has_lost_store).await {
+                let blocker = match self.poll_for_cluster(has_lost_store).await {
                     Ok(origin) => return origin,
                     Err(blocker) => blocker,
                 };
                 log.record(&blocker);
                 let text = blocker.text;
-                if self.0.blocker.lock().replace(text.clone()).as_ref() != Some(&text) {
-                    say(text);
+                if self.blocker.update(&text) {
+                    report(text);
                 }
                 sleep(ROUND).await;
             }
         };
         let origin = tokio::select! {
             biased;
-            named = self.0.formation.wait_named() => named,
+            named = self.stage.wait_named() => named,
             origin = search => origin,
         };
-        *self.0.blocker.lock() = None;
+        self.blocker.set(None);
         origin
-    }
-
-    /// How this node stands, for others that look around.
-    pub(crate) fn standing(&self) -> Standing {
-        let is_starting = self.0.figures.get().is_none();
-        let (clock, stage) = (self.clock_vote(), self.migration_stage());
-        let migration = stage.into();
-        let Some(quorum) = self.quorum() else {
-            let unused = self.unused().as_ref().map(UnusedNode::new);
-            let has_bad_store = self.0.store_damage.get().is_some();
-            // A node that waits for its migration has a Raft log, although its quorum does not run.
-            let is_member = stage != MigrationStage::Unknown;
-            let (found, leader) = (None, None);
-            return Standing {
-                is_member,
-                found,
-                leader,
-                is_starting,
-                unused,
-                has_bad_store,
-                clock,
-                migration,
-            };
-        };
-        let status = quorum.status();
-        let found = first_voters(&status.configuration).map(|voters| {
-            let bootstrap = Bootstrap { cluster_id: status.identity.cluster_id, voters };
-            Found::new(uuid::Uuid::nil(), &bootstrap)
-        });
-        Standing {
-            is_member: true,
-            found,
-            leader: self.leader_hint(),
-            is_starting,
-            unused: None,
-            has_bad_store: quorum.integrity().is_rolled_back,
-            clock,
-            migration,
-        }
-    }
-
-    /// Asks every seed how it stands.
-    pub(crate) async fn ask_seeds(&self) -> Vec<(Address, Seed)> {
-        let seeds = self.0.config.seeds.iter();
-        join_all(seeds.map(async |seed| (seed.clone(), self.ask_seed(seed).await))).await
-    }
-
-    pub(super) async fn ask_seed(&self, seed: &Address) -> Seed {
-        let Some(transport) = self.transport() else {
-            return Seed::Silent((&AskError::Alone).into());
-        };
-        transport.resolve_ahead(seed).await;
-        let deadline = Instant::now() + transport.handshake_timeout();
-        let peer = match transport.discover(seed, deadline).await {
-            Ok(peer) => peer,
-            Err(ConnectError::Refused { source, .. })
-                if matches!(*source, RefuseError::Oneself(_)) =>
-            {
-                return Seed::Oneself;
-            }
-            Err(error) => return Seed::Silent((&error).into()),
-        };
-        self.ask_standing(peer, Instant::now() + RESPONSE_TIMEOUT).await
-    }
-
-    /// Asks whoever keeps a connection to this node how it stands. Members of a cluster do so where
-    /// this node was one before its disk was replaced, whatever its seeds are.
-    pub(crate) async fn ask_callers(&self, deadline: Instant) -> Vec<Seed> {
-        let callers = self.transport().map(Transport::inbound_peers).unwrap_or_default();
-        join_all(callers.into_iter().map(|peer| self.ask_standing(peer, deadline))).await
-    }
-
-    async fn ask_standing(&self, peer: Arc<PeerInfo>, deadline: Instant) -> Seed {
-        match self.ask(peer.node_id, Ask::Inquire(Inquire {}), deadline).await {
-            Ok(Answer::Standing(standing)) => Seed::Node(peer, standing),
-            Ok(_) => Seed::Silent((&AskError::Malformed).into()),
-            Err(error) => Seed::Silent((&error).into()),
-        }
     }
 
     /// Reserves this node for one bootstrap, unless it has evidence that the cluster exists or
     /// cannot rule that out.
-    pub(crate) async fn promise(&self, promise: Promise) -> Result<(), String> {
-        if self.transport().is_some() {
+    pub(crate) async fn handle_reservation(&self, promise: Promise) -> Result<(), String> {
+        if self.local.transport().is_some() {
             // Members need time to reconnect: all seeds may have lost their disks.
-            sleep_until(self.0.began + DIALED).await;
+            sleep_until(self.started + DIALED).await;
         }
         let until = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             // Its seeds may differ from those of the node that runs the bootstrap.
-            let (seeds, callers) = tokio::join!(self.ask_seeds(), self.ask_callers(until));
+            let (seeds, callers) =
+                tokio::join!(self.seeds.poll_all(), self.seeds.poll_callers(until));
             let mut nodes = seeds.iter().map(|(_, seed)| seed).chain(&callers);
             if let Some((peer, _)) = nodes.find_map(Seed::member) {
                 return Err(format!(
@@ -265,10 +204,10 @@ impl Cluster {
                     peer.node_id
                 ));
             }
-            if let Some(cause) = self.0.store_damage.get() {
+            if let Some(cause) = self.store_damage.get() {
                 return Err(damaged_store(cause, None));
             }
-            if let Some(location) = self.0.used_directory.get() {
+            if let Some(location) = self.used_directory.get() {
                 return Err(missing_metadata(location));
             }
             let mut diagnosis = diagnose(&seeds);
@@ -290,23 +229,23 @@ impl Cluster {
         let decode = |found: Found| found.bootstrap().ok_or("cannot decode the proposed voters");
         let proposal = promise.proposal.map(decode).transpose()?;
         if let Some(proposal) = &proposal {
-            check_proposal(self.node_id(), self.unused().as_ref(), proposal)?;
+            check_proposal(self.local.node_id(), self.unused().as_ref(), proposal)?;
         }
-        self.0.formation.reserve(promise.founding, proposal)
+        self.stage.reserve(promise.founding, proposal)
     }
 
     /// Polls the seeds and the connected nodes once. Joins their cluster if they have one, and
     /// otherwise tries the automatic bootstrap.
-    async fn look_around(&self, has_lost_store: bool) -> Result<Origin, Blocker> {
+    async fn poll_for_cluster(&self, has_lost_store: bool) -> Result<Origin, Blocker> {
         let until = Instant::now() + RESPONSE_TIMEOUT;
-        let (found, callers) = tokio::join!(self.ask_seeds(), self.ask_callers(until));
+        let (found, callers) = tokio::join!(self.seeds.poll_all(), self.seeds.poll_callers(until));
         let nodes = || found.iter().map(|(_, seed)| seed).chain(&callers);
-        let member = self.member();
+        let member = self.local.member();
         for seed in nodes().filter(|_| !has_lost_store) {
             let Seed::Node(_, standing) = seed else { continue };
             let named = standing.found.as_ref().and_then(Found::bootstrap);
             let named = named.filter(|one| one.voters.values().any(|voter| *voter == member));
-            if let Some(bootstrap) = named.filter(|named| self.0.formation.learn(named)) {
+            if let Some(bootstrap) = named.filter(|named| self.stage.learn(named)) {
                 info!("learned from another node that this node is an initial voter");
                 return Ok(Origin::Bootstrap(bootstrap));
             }
@@ -316,12 +255,12 @@ impl Cluster {
         let members: BTreeMap<_, _> = members.collect();
         let mut reason = None;
         for (peer, standing) in members.into_values() {
-            if !self.0.formation.begin_joining() {
+            if !self.stage.begin_joining() {
                 break;
             }
             let who = Participant::new(0, member);
             let join = Join { who, wants_new_id: has_lost_store, ..Join::default() };
-            reason = Some(match self.join_through(peer, standing, join).await {
+            reason = Some(match self.seeds.join_through(peer, standing, join).await {
                 Ok(Joined { peer_id, is_new }) if is_new || !has_lost_store => {
                     return Ok(Origin::Join { cluster_id: peer.cluster_id, peer_id });
                 }
@@ -333,81 +272,40 @@ impl Cluster {
                 ),
                 Err(why) => why,
             });
-            self.0.formation.end_joining();
+            self.stage.end_joining();
         }
         let mut reason = diagnose(&found).explain_rejection().map(Blocker::fault).or(reason);
-        if let Some(cause) = self.0.store_damage.get() {
+        if let Some(cause) = self.store_damage.get() {
             reason = Some(Blocker::fault(damaged_store(cause, reason.map(|one| one.text))));
         }
         if let Some(blocker) = reason {
             return Err(blocker);
         }
         let attempted = self.try_self_bootstrap(&found, &callers).await;
-        let used_directory = self.0.used_directory.get().map(String::as_str);
+        let used_directory = self.used_directory.get().map(String::as_str);
         attempted.unwrap_or_else(|| Err(waits_for(member, used_directory, &found)))
     }
 
-    /// Sends a join request to the leader that `peer` knows.
-    pub(crate) async fn join_through(
-        &self,
-        peer: &PeerInfo,
-        standing: &Standing,
-        join: Join,
-    ) -> Result<Joined, Blocker> {
-        if standing.migration() == MigrationStage::Waiting {
-            return Err(Blocker::fault(format!(
-                "node {} waits for the migration of its cluster's metadata; its log and /readyz \
-                 name the cause. This node joins afterwards",
-                peer.node_id
-            )));
-        }
-        // A learner may still name this node's previous incarnation as the leader.
-        let leader = standing.leader.as_ref().filter(|leader| leader.node_id != self.node_id().0);
-        let Some(leader) = leader else {
-            return Err(Blocker::transient(format!(
-                "node {} belongs to a cluster whose quorum has no leader: start its voters, and \
-                 check that their disks are mounted, including this node's. {RECOVERY_ADVICE}",
-                peer.node_id
-            )));
+    /// Makes this node an initial voter, and responds once that is durable.
+    pub(crate) async fn become_voter(&self, found: &Found, deadline: Instant) -> Answer {
+        let Some(bootstrap) = found.bootstrap() else {
+            return Answer::refused("cannot decode the list of initial voters");
         };
-        let deadline = Instant::now() + JOIN_TIMEOUT;
-        let leader_id = self.find_leader(peer.node_id, leader, deadline).await;
-        match self.ask(leader_id, Ask::Join(join), deadline).await {
-            Ok(Answer::Joined(joined)) => Ok(joined),
-            Ok(Answer::Refused(refused)) => Err(Blocker::fault(refused.text)),
-            Ok(_) => Err(Blocker::transient("the metadata quorum leader is changing".to_owned())),
-            Err(error) => {
-                let mut diagnosis = Diagnosis::default();
-                diagnosis.add(format!("quorum leader {leader_id}"), (&error).into());
-                let is_rejection = diagnosis.cause().is_some_and(Cause::is_rejection);
-                let text = diagnosis.explain().unwrap_or_default();
-                Err(if is_rejection { Blocker::fault(text) } else { Blocker::transient(text) })
-            }
+        if !bootstrap.voters.values().any(|voter| *voter == self.local.member()) {
+            return Answer::refused("it is not an initial voter, or its directory id has changed");
+        }
+        let own = self.local.config().cluster_id;
+        if own.is_some_and(|cluster| cluster != bootstrap.cluster_id) {
+            return Answer::refused("its certificate belongs to another cluster");
+        }
+        if let Err(why) = self.stage.name(&found.founding, bootstrap) {
+            return Answer::refused(why);
+        }
+        match timeout_at(deadline, self.stage.wait_member()).await {
+            Ok(()) => Answer::Done(Done {}),
+            Err(_) => Answer::Unknown(Done {}),
         }
     }
-
-    /// Learns where the leader is that `peer` knows. Where it is not there, a call says why.
-    pub(crate) async fn find_leader(
-        &self,
-        peer: NodeId,
-        leader: &Leader,
-        deadline: Instant,
-    ) -> NodeId {
-        let leader_id = NodeId(leader.node_id);
-        if let (Some(transport), Some(place)) = (self.transport(), leader.address.clone())
-            && leader_id != peer
-            && let Some(address) = place.address()
-        {
-            let _ =
-                transport.discover(&address, deadline.min(Instant::now() + RESPONSE_TIMEOUT)).await;
-        }
-        leader_id
-    }
-}
-
-/// The first voters, as long as nobody was ever added or removed.
-fn first_voters(now: &Configuration) -> Option<BTreeMap<u64, Member>> {
-    (*now == Configuration::of_voters(now.members.clone())).then(|| now.members.clone())
 }
 
 /// Why a node has not joined a cluster yet.
@@ -432,7 +330,7 @@ impl Blocker {
         Self { text, severity: if needs_repair { Severity::Fault } else { Severity::Setup } }
     }
 
-    const fn transient(text: String) -> Self {
+    pub(super) const fn transient(text: String) -> Self {
         Self { text, severity: Severity::Transient }
     }
 
@@ -447,6 +345,25 @@ impl Blocker {
             Severity::Transient => waited >= TRANSIENT_MAX,
             Severity::Fault => true,
         }
+    }
+}
+
+/// Why this node has no cluster or no quorum leader, if that is known. The status report shows it.
+#[derive(Debug, Default)]
+pub(crate) struct LastBlocker(Mutex<Option<String>>);
+
+impl LastBlocker {
+    pub(crate) fn get(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+
+    pub(super) fn set(&self, text: Option<String>) {
+        *self.0.lock() = text;
+    }
+
+    /// Sets the blocker, and returns whether it has changed.
+    pub(super) fn update(&self, text: &str) -> bool {
+        self.0.lock().replace(text.to_owned()).as_deref() != Some(text)
     }
 }
 
@@ -479,17 +396,6 @@ impl BlockerLog {
             info!("{text}");
         }
     }
-}
-
-/// The seeds that could not be reached.
-pub(crate) fn diagnose(seeds: &[(Address, Seed)]) -> Diagnosis {
-    let mut diagnosis = Diagnosis::default();
-    for (address, seed) in seeds {
-        if let Seed::Silent(failure) = seed {
-            diagnosis.add(format!("seed {address}"), failure.clone());
-        }
-    }
-    diagnosis
 }
 
 fn missing_metadata(location: &str) -> String {
@@ -544,10 +450,10 @@ mod tests {
     use ottla_core::base::{ClusterId, DirectoryId};
     use ottla_logging::CapturedLogs;
 
-    use super::*;
-    use crate::{ClusterConfig, membership::stage::RESERVATION};
+    use super::{stage::RESERVATION, *};
+    use crate::{Cluster, ClusterConfig};
 
-    fn waiting() -> (Cluster, Bootstrap) {
+    fn waiting() -> (Arc<Cluster>, Bootstrap) {
         let directory_id = DirectoryId(uuid::Uuid::from_u128(1));
         let member = Member { node_id: NodeId(1), directory_id };
         let config = ClusterConfig {
@@ -568,9 +474,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_promise_outlives_looks_around_and_attempts_to_join() {
         let (cluster, bootstrap) = waiting();
-        let formation = &cluster.0.formation;
+        let formation = &cluster.formation.stage;
         formation.reserve(b"first".to_vec(), None).unwrap();
-        cluster.look_around(false).await.unwrap_err();
+        cluster.formation.poll_for_cluster(false).await.unwrap_err();
         assert!(formation.begin_joining());
         formation.name(b"first", bootstrap.clone()).unwrap_err();
         formation.end_joining();
@@ -599,7 +505,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_promise_ends_by_itself() {
         let (cluster, bootstrap) = waiting();
-        let formation = &cluster.0.formation;
+        let formation = &cluster.formation.stage;
         formation.reserve(b"first".to_vec(), None).unwrap();
         sleep(RESERVATION).await;
         formation.name(b"first", bootstrap).unwrap_err();

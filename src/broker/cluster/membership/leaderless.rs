@@ -3,20 +3,22 @@
 //! It announces itself to the leader that its seeds know, which may lack its address or may have
 //! replaced it ([`super::rejoin`]). If no seed knows a leader, it reports which voters are missing.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use ottla_core::base::NodeId;
 use ottla_quorum::{Configuration, Handle};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
 use super::{
-    formation::{Blocker, Seed, diagnose},
-    rejoin::{diverged_store, rolled_back_store},
+    formation::{Blocker, LastBlocker},
+    rejoin::{self, diverged_store, rolled_back_store},
+    seeds::{Seed, Seeds, diagnose},
 };
 use crate::{
-    Cluster,
+    LocalNode,
     reports::diagnosis::{Cause, Diagnosis, Unreachable},
     wire::{Answer, Ask, Inquire, Joined},
 };
@@ -48,39 +50,51 @@ enum Attempt {
     Pending,
 }
 
-impl Cluster {
-    /// Searches for the leader whenever none is known, until the quorum stops. `say` receives the
-    /// reason why there is none, if it is known.
-    pub async fn stay_known(self, say: impl Fn(Option<String>)) {
-        let Some(quorum) = self.quorum() else { return };
+/// Searches for the quorum leader, and records why there is none.
+pub struct LeaderSearch {
+    local: Arc<LocalNode>,
+    seeds: Arc<Seeds>,
+    blocker: Arc<LastBlocker>,
+    is_shut_out: Mutex<bool>,
+}
+
+impl LeaderSearch {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        seeds: Arc<Seeds>,
+        blocker: Arc<LastBlocker>,
+    ) -> Arc<Self> {
+        Arc::new(Self { local, seeds, blocker, is_shut_out: Mutex::default() })
+    }
+
+    /// Searches for the leader whenever none is known, until the quorum stops. `report` receives
+    /// the reason why there is none, if it is known.
+    pub async fn run(self: Arc<Self>, report: impl Fn(Option<String>)) {
+        let Some(quorum) = self.local.quorum() else { return };
         let mut status = quorum.watch_status();
         while status.wait_for(|status| status.raft.leader.is_none()).await.is_ok() {
-            self.search_leader(false, &say).await;
+            self.search(false, &report).await;
         }
     }
 
     /// Returns `None` once a leader is known. If `may_rejoin` is set and this node's peer id is no
     /// longer a member, returns the new peer id that the leader assigned instead.
-    pub async fn search_leader(
-        &self,
-        may_rejoin: bool,
-        say: impl Fn(Option<String>),
-    ) -> Option<u64> {
-        let quorum = self.quorum()?;
+    pub async fn search(&self, may_rejoin: bool, report: impl Fn(Option<String>)) -> Option<u64> {
+        let quorum = self.local.quorum()?;
         let report = |blocker: Option<String>| {
-            self.0.blocker.lock().clone_from(&blocker);
-            say(blocker);
+            self.blocker.set(blocker.clone());
+            report(blocker);
         };
         let started = Instant::now();
         let (mut logged_rejection, mut logged_outage) = (None, false);
         let search = async {
-            let (first, later) = pauses(&quorum.status().configuration, self.node_id());
+            let (first, later) = pauses(&quorum.status().configuration, self.local.node_id());
             // The leader may lack the address of a node that starts.
             let mut pause = if may_rejoin { RETRY_INTERVAL } else { first };
             loop {
                 sleep(std::mem::replace(&mut pause, later)).await;
                 let attempt = self.announce(quorum, may_rejoin).await;
-                *self.0.is_shut_out.lock() = matches!(attempt, Attempt::Rejected(_));
+                *self.is_shut_out.lock() = matches!(attempt, Attempt::Rejected(_));
                 match attempt {
                     Attempt::Readmitted(peer_id) => return peer_id,
                     Attempt::Pending => report(None),
@@ -112,7 +126,7 @@ impl Cluster {
         if logged_outage {
             info!("the metadata quorum has a leader again");
         }
-        *self.0.is_shut_out.lock() = false;
+        *self.is_shut_out.lock() = false;
         report(None);
         peer_id
     }
@@ -120,7 +134,7 @@ impl Cluster {
     /// Whether this node lacks a leader for a cause of its own: its peers reject it, or they have a
     /// leader that it cannot join. The cluster then continues without it.
     pub fn is_shut_out(&self) -> bool {
-        *self.0.is_shut_out.lock()
+        *self.is_shut_out.lock()
     }
 
     async fn announce(&self, quorum: &Handle, may_rejoin: bool) -> Attempt {
@@ -129,8 +143,9 @@ impl Cluster {
             return Attempt::Rejected(Blocker::fault(diverged_store()));
         }
         let deadline = Instant::now() + PROBE_TIMEOUT;
-        let (seeds, callers) = tokio::join!(self.ask_seeds(), self.ask_callers(deadline));
-        let mut asked = vec![self.node_id().0];
+        let (seeds, callers) =
+            tokio::join!(self.seeds.poll_all(), self.seeds.poll_callers(deadline));
+        let mut asked = vec![self.local.node_id().0];
         let mut rejection = None;
         for seed in seeds.iter().map(|(_, seed)| seed).chain(&callers) {
             let Seed::Node(peer, standing) = seed else { continue };
@@ -139,7 +154,8 @@ impl Cluster {
                 continue;
             }
             asked.push(leader.node_id);
-            match self.join_through(peer, standing, self.rejoin_request(quorum, may_rejoin)).await {
+            let join = rejoin::request(self.local.member(), quorum, may_rejoin);
+            match self.seeds.join_through(peer, standing, join).await {
                 Ok(Joined { peer_id, is_new: true }) => return Attempt::Readmitted(peer_id),
                 Ok(_) => return Attempt::Pending,
                 Err(reason) => rejection = Some(reason),
@@ -169,10 +185,10 @@ impl Cluster {
         let voters: Vec<NodeId> = voters.map(|(_, member)| member.node_id).collect();
         let deadline = Instant::now() + PROBE_TIMEOUT;
         let probe = |node: NodeId| async move {
-            if node == self.node_id() {
+            if node == self.local.node_id() {
                 return (node, None);
             }
-            let failure = match self.ask(node, Ask::Inquire(Inquire {}), deadline).await {
+            let failure = match self.local.request(node, Ask::Inquire(Inquire {}), deadline).await {
                 Ok(Answer::Standing(standing)) if standing.has_bad_store => {
                     let detail = "its metadata store is damaged or went back in time".to_owned();
                     Some(Unreachable { cause: Cause::BadStore, detail })

@@ -15,6 +15,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -23,13 +24,17 @@ use ottla_core::{base::NodeId, config::Address};
 use ottla_metadata::features::{METADATA_VERSION, METADATA_VERSION_MIN};
 use ottla_quorum::{Handle, OutdatedStore};
 use ottla_transport::PeerInfo;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::formation::{RESPONSE_TIMEOUT, Seed, diagnose};
+use super::{
+    formation::LastBlocker,
+    seeds::{RESPONSE_TIMEOUT, Seed, Seeds, diagnose},
+};
 use crate::{
-    Cluster,
-    book::places_of,
+    LocalNode,
+    address_book::places_of,
     wire::{Answer, Ask, Inquire, MigrationStage},
 };
 
@@ -179,7 +184,31 @@ fn classify<'a>(seeds: impl Iterator<Item = &'a Seed>) -> impl Iterator<Item = (
     })
 }
 
-impl Cluster {
+/// This node's progress through the migration.
+pub struct Migration {
+    local: Arc<LocalNode>,
+    seeds: Arc<Seeds>,
+    blocker: Arc<LastBlocker>,
+    stage: Mutex<MigrationStage>,
+    /// The nodes that the migration ignores, each of which is logged once.
+    outdated_peers: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Migration {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        seeds: Arc<Seeds>,
+        blocker: Arc<LastBlocker>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local,
+            seeds,
+            blocker,
+            stage: Mutex::default(),
+            outdated_peers: Mutex::default(),
+        })
+    }
+
     /// Returns once this node may start its quorum on `store`. `report` receives what it waits for.
     pub async fn await_upgraded_nodes(
         &self,
@@ -187,9 +216,9 @@ impl Cluster {
         absent: &BTreeSet<NodeId>,
         report: impl Fn(String),
     ) {
-        *self.0.migration.lock() = MigrationStage::Waiting;
+        *self.stage.lock() = MigrationStage::Waiting;
         let (level, addresses) = (store.image.metadata_version(), places_of(&store.image));
-        let roster = Roster::new(store, self.node_id(), absent);
+        let roster = Roster::new(store, self.local.node_id(), absent);
         report(Blockers::default().explain(level, None));
         let mut stage = MigrationStage::Started;
         while !roster.expected.is_empty() {
@@ -200,15 +229,15 @@ impl Cluster {
             }
             let Some(blockers) = roster.blockers(&found) else { break };
             let text = blockers.explain(level, rejection);
-            if self.0.blocker.lock().replace(text.clone()).as_ref() != Some(&text) {
+            if self.blocker.update(&text) {
                 warn!("{text}");
                 report(text);
             }
             sleep(POLL_INTERVAL).await;
         }
         info!(level, "starting the migration, which cannot be undone");
-        *self.0.blocker.lock() = None;
-        *self.0.migration.lock() = stage;
+        self.blocker.set(None);
+        *self.stage.lock() = stage;
     }
 
     /// Polls the seeds and the connected nodes, and then the other `expected` nodes at their
@@ -219,15 +248,16 @@ impl Cluster {
         addresses: &BTreeMap<NodeId, Address>,
     ) -> (BTreeMap<NodeId, Peer>, Option<String>) {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        let (seeds, callers) = tokio::join!(self.ask_seeds(), self.ask_callers(deadline));
+        let (seeds, callers) =
+            tokio::join!(self.seeds.poll_all(), self.seeds.poll_callers(deadline));
         let mut found: BTreeMap<NodeId, Peer> =
             classify(seeds.iter().map(|(_, seed)| seed).chain(&callers)).collect();
         if !found.values().any(|peer| *peer == Peer::Finished) {
             let missing = expected.iter().filter(|node| !found.contains_key(node));
             let untried = missing
                 .filter_map(|node| addresses.get(node))
-                .filter(|address| !self.0.config.seeds.contains(address));
-            let others = join_all(untried.map(|address| self.ask_seed(address))).await;
+                .filter(|address| !self.local.config().seeds.contains(address));
+            let others = join_all(untried.map(|address| self.seeds.poll(address))).await;
             found.extend(classify(others.iter()));
         }
         (found, diagnose(&seeds).explain_rejection())
@@ -237,13 +267,13 @@ impl Cluster {
     ///
     /// # Errors
     /// If the quorum leader will never migrate it.
-    pub async fn await_migration(&self, quorum: &Handle) -> Result<(), OutdatedCluster> {
+    pub async fn await_finished(&self, quorum: &Handle) -> Result<(), OutdatedCluster> {
         let mut status = quorum.watch_status();
         while quorum.image().needs_migration() {
             let leader = quorum.status().leader().map(|member| member.node_id);
             // A node that came with an empty store has not checked the other nodes.
             if let Some(leader) = leader
-                && self.migration_stage() == MigrationStage::Unknown
+                && self.stage() == MigrationStage::Unknown
                 && self.is_outdated(leader).await
             {
                 return Err(OutdatedCluster { level: quorum.image().metadata_version(), leader });
@@ -258,27 +288,27 @@ impl Cluster {
     /// Whether a quorum leader responds as an older release.
     async fn is_outdated(&self, leader: NodeId) -> bool {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        match self.ask(leader, Ask::Inquire(Inquire {}), deadline).await {
+        match self.local.request(leader, Ask::Inquire(Inquire {}), deadline).await {
             Ok(Answer::Standing(standing)) => standing.migration() == MigrationStage::Unknown,
             _ => false,
         }
     }
 
     /// What this node reports to the nodes that poll it.
-    pub(super) fn migration_stage(&self) -> MigrationStage {
-        let image = self.quorum().map(Handle::image);
+    pub(crate) fn stage(&self) -> MigrationStage {
+        let image = self.local.quorum().map(Handle::image);
         if image.is_some_and(|image| image.cluster_id().is_some() && !image.needs_migration()) {
             return MigrationStage::Finished;
         }
-        *self.0.migration.lock()
+        *self.stage.lock()
     }
 
     /// Whether Raft messages from `peer` must be ignored, because it could keep the old level.
-    pub(crate) fn is_excluded_by_migration(&self, peer: &PeerInfo) -> bool {
+    pub(crate) fn excludes(&self, peer: &PeerInfo) -> bool {
         let is_excluded = peer.features & MIGRATES == 0
-            && *self.0.migration.lock() == MigrationStage::Started
-            && self.quorum().is_some_and(|quorum| quorum.image().needs_migration());
-        if is_excluded && self.0.outdated_peers.lock().insert(peer.node_id) {
+            && *self.stage.lock() == MigrationStage::Started
+            && self.local.quorum().is_some_and(|quorum| quorum.image().needs_migration());
+        if is_excluded && self.outdated_peers.lock().insert(peer.node_id) {
             warn!(
                 node = %peer.node_id,
                 "ignoring a node that runs an older release, because the migration has started; \

@@ -16,10 +16,7 @@ use ottla_quorum::{Configuration, Handle, Member, life_of};
 use uuid::Uuid;
 
 use super::leaderless::RECOVERY_ADVICE;
-use crate::{
-    Cluster,
-    wire::{Join, Participant},
-};
+use crate::wire::{Join, Participant};
 
 /// How many topic ids a request carries as evidence of the node's cluster.
 const SAMPLED_TOPICS: usize = 64;
@@ -92,22 +89,20 @@ pub(crate) enum RejoinError {
     Diverged,
 }
 
-impl Cluster {
-    /// The request with which a member announces itself to the leader.
-    pub(crate) fn rejoin_request(&self, quorum: &Handle, may_rejoin: bool) -> Join {
-        let image = quorum.image();
-        let topics = image.topics().take(SAMPLED_TOPICS);
-        let integrity = quorum.integrity();
-        // A rolled-back store gives up its peer id, like a lost one.
-        let gives_up_id = may_rejoin && integrity.is_rolled_back;
-        let peer_id = if gives_up_id { 0 } else { quorum.status().identity.peer_id };
-        Join {
-            who: Participant::new(peer_id, self.member()),
-            history: Some(integrity.history),
-            wants_new_id: may_rejoin,
-            applied: image.applied_index(),
-            topics: topics.map(|topic| topic.id.0.as_bytes().to_vec()).collect(),
-        }
+/// The request with which a member announces itself to the leader.
+pub(crate) fn request(own: Member, quorum: &Handle, may_rejoin: bool) -> Join {
+    let image = quorum.image();
+    let topics = image.topics().take(SAMPLED_TOPICS);
+    let integrity = quorum.integrity();
+    // A rolled-back store gives up its peer id, like a lost one.
+    let gives_up_id = may_rejoin && integrity.is_rolled_back;
+    let peer_id = if gives_up_id { 0 } else { quorum.status().identity.peer_id };
+    Join {
+        who: Participant::new(peer_id, own),
+        history: Some(integrity.history),
+        wants_new_id: may_rejoin,
+        applied: image.applied_index(),
+        topics: topics.map(|topic| topic.id.0.as_bytes().to_vec()).collect(),
     }
 }
 

@@ -9,28 +9,22 @@ use ottla_quorum::{Change, Handle, Status};
 use tokio::time::sleep;
 use tracing::{debug, info};
 
-use crate::Cluster;
-
 /// How often the leader checks a successor's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Cluster {
-    /// Promotes successors whenever this node is the leader.
-    pub async fn promote_successors(self) {
-        let Some(quorum) = self.quorum() else { return };
-        let mut status = quorum.watch_status();
-        let is_pending = |status: &Status| {
-            status.is_leader() && status.configuration.successions().next().is_some()
-        };
-        while status.wait_for(|status| is_pending(status)).await.is_ok() {
-            if let Some(change) = next_change(quorum) {
-                match quorum.change(change).await {
-                    Ok(_) => info!(?change, "completed the readmission of a voter"),
-                    Err(error) => debug!(?change, %error, "cannot readmit a voter yet"),
-                }
+/// Promotes successors whenever this node is the leader.
+pub async fn promote_successors(quorum: Handle) {
+    let mut status = quorum.watch_status();
+    let is_pending =
+        |status: &Status| status.is_leader() && status.configuration.successions().next().is_some();
+    while status.wait_for(|status| is_pending(status)).await.is_ok() {
+        if let Some(change) = next_change(&quorum) {
+            match quorum.change(change).await {
+                Ok(_) => info!(?change, "completed the readmission of a voter"),
+                Err(error) => debug!(?change, %error, "cannot readmit a voter yet"),
             }
-            sleep(POLL_INTERVAL).await;
         }
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,4 +1,7 @@
-//! Joins and voter changes, which the quorum leader serves.
+//! Joins, voter changes and descriptions of the quorum, which its leader serves.
+//!
+//! [`Members`] keeps no state: the members are in the quorum's configuration, and the nodes that must
+//! not vote are in the metadata.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,9 +18,9 @@ use uuid::Uuid;
 use super::rejoin::{self, RejoinError};
 pub use crate::wire::VotersChange;
 use crate::{
-    Cluster, LeaderError,
+    Controllers, Description, Fencer, LeaderError, LocalNode,
     driver::RequestError,
-    wire::{Answer, Ask, Done, Join, Joined, Voters},
+    wire::{Answer, Ask, Describe, Done, Join, Joined, Voters},
 };
 
 mod choice;
@@ -65,7 +68,22 @@ impl From<Outcome> for Answer {
     }
 }
 
-impl Cluster {
+/// Changes and describes the quorum's members.
+pub struct Members {
+    local: Arc<LocalNode>,
+    controllers: Controllers,
+    fencer: Arc<Fencer>,
+}
+
+impl Members {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        controllers: Controllers,
+        fencer: Arc<Fencer>,
+    ) -> Arc<Self> {
+        Arc::new(Self { local, controllers, fencer })
+    }
+
     /// Adds or removes a voter, or hands the leadership to one. Waits for a learner to catch up and
     /// for a change that is under way.
     ///
@@ -78,13 +96,15 @@ impl Cluster {
         directory: Option<DirectoryId>,
         deadline: Instant,
     ) -> Result<(), VotersError> {
-        let ask = Ask::Voters(Voters {
+        let request = Voters {
             node_id: node.0,
             directory_id: directory.map(|id| id.0.as_bytes().to_vec()),
             change: change.into(),
-        });
-        // Each is the same done twice.
-        match self.ask_leader(&ask, true, deadline).await? {
+        };
+        let ask = Ask::Voters(request.clone());
+        let serve_here = || self.change_voters_here(request.clone(), deadline);
+        // Every change is idempotent, so it may be repeated.
+        match self.local.request_leader(&ask, true, deadline, serve_here).await? {
             Answer::Done(_) => Ok(()),
             Answer::Refused(refused) => Err(VotersError::Refused(refused.text)),
             _ => Err(LeaderError::Unknown.into()),
@@ -92,7 +112,7 @@ impl Cluster {
     }
 
     pub(crate) async fn change_voters_here(&self, asked: Voters, deadline: Instant) -> Answer {
-        let Some(quorum) = self.quorum() else { return self.not_leader() };
+        let Some(quorum) = self.local.quorum() else { return self.local.not_leader() };
         let node = NodeId(asked.node_id);
         let directory = asked.directory_id.as_deref().and_then(|id| Uuid::from_slice(id).ok());
         let place = Place { node, directory: directory.map(DirectoryId) };
@@ -141,34 +161,39 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<(), Outcome> {
         let request = Request::ExcludeVoter(ExcludeVoterRequest { node_id: node.0, excluded });
-        match self.decide_here(request, None, deadline).await {
+        match self.controllers.decide_here(request, None, deadline).await {
             Ok(_) => Ok(()),
             Err(RequestError::NotController) => Err(Outcome::NotLeader),
             Err(_) => Err(Outcome::Unknown),
         }
     }
 
-    /// Takes a node in as a learner, or finds that it is one.
-    pub(crate) async fn take_in(&self, from: &PeerInfo, join: &Join, deadline: Instant) -> Answer {
-        let Some(quorum) = self.quorum() else { return self.not_leader() };
+    /// Admits a node as a learner, unless it is a member already.
+    pub(crate) async fn handle_join(
+        &self,
+        from: &PeerInfo,
+        join: &Join,
+        deadline: Instant,
+    ) -> Answer {
+        let Some(quorum) = self.local.quorum() else { return self.local.not_leader() };
         let who = Member { node_id: from.node_id, directory_id: from.directory_id };
         if join.who.member() != Some(who) {
             return Answer::refused("a node can only send a join request for itself");
         }
         if let Err(outcome) = self.lift_former_exclusion(quorum, who, deadline).await {
             return match outcome {
-                Outcome::NotLeader => self.not_leader(),
+                Outcome::NotLeader => self.local.not_leader(),
                 outcome => outcome.into(),
             };
         }
         match timeout_at(deadline, admit(quorum, who, join)).await {
             Ok(Ok(joined)) => {
                 if joined.peer_id != join.who.peer_id {
-                    self.fence_former(who.node_id).await;
+                    self.fencer.fence_former(who.node_id).await;
                 }
                 Answer::Joined(joined)
             }
-            Ok(Err(Outcome::NotLeader)) => self.not_leader(),
+            Ok(Err(Outcome::NotLeader)) => self.local.not_leader(),
             Ok(Err(outcome)) => outcome.into(),
             Err(_) => Answer::Unknown(Done {}),
         }
@@ -192,14 +217,42 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes a node whose broker was unregistered out of the quorum: its learner, once it is silent.
-    /// One that runs would only join again, and a voter is removed first, as with Kafka.
-    pub(crate) async fn dismiss(&self, node: NodeId, deadline: Instant) {
-        let Some(quorum) = self.quorum() else { return };
-        let until = deadline.min(Instant::now() + FAREWELL);
-        // What is not done by then is when the broker is unregistered again.
-        let _ = timeout_at(until, remove_learner(quorum, node)).await;
+    /// Requests the status of the quorum from its leader.
+    ///
+    /// # Errors
+    /// If no leader responds.
+    pub async fn describe(&self, deadline: Instant) -> Result<Description, LeaderError> {
+        let ask = Ask::Describe(Describe {});
+        let serve_here = || self.describe_here(deadline);
+        match self.local.request_leader(&ask, true, deadline, serve_here).await? {
+            Answer::Description(description) => Ok(description),
+            _ => Err(LeaderError::NoLeader),
+        }
     }
+
+    pub(crate) async fn describe_here(&self, deadline: Instant) -> Answer {
+        let Some(quorum) = self.local.quorum() else { return self.local.not_leader() };
+        // A leader that was deposed without noticing would report an outdated status.
+        let mut deposed = quorum.watch_status();
+        let is_confirmed = tokio::select! {
+            read = timeout_at(deadline, quorum.read_index()) => matches!(read, Ok(Ok(_))),
+            _ = deposed.wait_for(|status| !status.is_leader()) => false,
+        };
+        let status = quorum.status();
+        if is_confirmed && status.is_leader() {
+            Answer::Description(Description::of(&status))
+        } else {
+            self.local.not_leader()
+        }
+    }
+}
+
+/// Removes the learner of an unregistered node once it is silent, because a running one would join
+/// again. As in Kafka, an operator must remove a voter first.
+pub(crate) async fn dismiss(quorum: &Handle, node: NodeId, deadline: Instant) {
+    let until = deadline.min(Instant::now() + FAREWELL);
+    // After a timeout, unregistering the broker again completes the removal.
+    let _ = timeout_at(until, remove_learner(quorum, node)).await;
 }
 
 /// Whom a change is about.

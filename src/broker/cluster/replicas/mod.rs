@@ -25,7 +25,7 @@ use tokio::{
 };
 use tracing::debug;
 
-use super::{Cluster, snapshots};
+use super::{LocalNode, RaftPeers, snapshots};
 
 /// The most replicas in one request or response. A listing of this length may be incomplete.
 pub const REPLICA_STATES_MAX: usize = 10_000;
@@ -147,27 +147,33 @@ pub enum NoResponse {
 /// Serves a call. The future is dropped if the caller gives up.
 type Serve = Box<dyn Fn(ReplicaRequest) -> BoxFuture<'static, ReplicaResponse> + Send + Sync>;
 
-#[derive(Default)]
-pub(super) struct Calls {
-    serve: OnceLock<Serve>,
+/// Calls the replicas of any node, and passes the calls for this node's to a handler.
+pub struct ReplicaCalls {
+    local: Arc<LocalNode>,
+    handler: OnceLock<Serve>,
+    /// Limits the calls in flight to each peer.
     permits: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
 }
 
-impl Cluster {
+impl ReplicaCalls {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Arc<Self> {
+        Arc::new(Self { local, handler: OnceLock::new(), permits: Mutex::default() })
+    }
+
     /// Sets the handler for calls to this node's replicas. Only the first one has an effect.
-    pub fn serve_replica_calls(&self, serve: Serve) {
-        drop(self.0.replica_calls.serve.set(serve));
+    pub fn serve(&self, serve: Serve) {
+        drop(self.handler.set(serve));
     }
 
     /// The status of some replicas on `node`, or of all that have a problem. Offline and absent
     /// replicas are omitted.
     pub(crate) async fn replica_states(
-        &self,
+        self: &Arc<Self>,
         node: NodeId,
         partitions: Option<Vec<TopicPartition>>,
         deadline: Instant,
     ) -> Result<Vec<ReplicaState>, ReplicaCallError> {
-        match self.call_replica(node, ReplicaRequest::States(partitions), deadline).await? {
+        match self.call(node, ReplicaRequest::States(partitions), deadline).await? {
             ReplicaResponse::States(states) => Ok(states),
             _ => Err(ReplicaCallError::malformed(node)),
         }
@@ -176,13 +182,13 @@ impl Cluster {
     /// Makes a replica give up its conflict and the damaged records that no other replica has, if
     /// they are within `confirmed`. Returns the lost offsets.
     pub async fn accept_loss(
-        &self,
+        self: &Arc<Self>,
         node: NodeId,
         id: TopicPartition,
         confirmed: Vec<Range<Offset>>,
         deadline: Instant,
     ) -> Result<Vec<Range<Offset>>, ReplicaCallError> {
-        match self.call_replica(node, ReplicaRequest::AcceptLoss(id, confirmed), deadline).await? {
+        match self.call(node, ReplicaRequest::AcceptLoss(id, confirmed), deadline).await? {
             ReplicaResponse::Lost(lost) if lost.is_empty() => {
                 Err(ReplicaCallError::NothingLost { node })
             }
@@ -192,18 +198,18 @@ impl Cluster {
     }
 
     /// Returns the response of `node`. Without one, the call may still take effect.
-    pub async fn call_replica(
-        &self,
+    pub async fn call(
+        self: &Arc<Self>,
         node: NodeId,
         request: ReplicaRequest,
         deadline: Instant,
     ) -> Result<ReplicaResponse, ReplicaCallError> {
-        let response = if node == self.node_id() {
-            let cluster = self.clone();
-            let serve = async move { Ok(cluster.serve_replica_call(request).await) };
-            timeout_at(deadline, self.0.runtimes.run(Workload::Data, serve)).await
+        let response = if node == self.local.node_id() {
+            let calls = Arc::clone(self);
+            let serve = async move { Ok(calls.handle_call(request).await) };
+            timeout_at(deadline, self.local.runtimes().run(Workload::Data, serve)).await
         } else {
-            timeout_at(deadline, self.send_replica_call(node, request, deadline)).await
+            timeout_at(deadline, self.send(node, request, deadline)).await
         };
         match response.unwrap_or(Err(NoResponse::TimedOut)) {
             Ok(ReplicaResponse::Rejected(reason)) => {
@@ -214,16 +220,15 @@ impl Cluster {
         }
     }
 
-    async fn send_replica_call(
+    async fn send(
         &self,
         node: NodeId,
         request: ReplicaRequest,
         deadline: Instant,
     ) -> Result<ReplicaResponse, NoResponse> {
-        let transport = self.transport().ok_or(NoResponse::NoTransport)?;
+        let transport = self.local.transport().ok_or(NoResponse::NoTransport)?;
         let new = || Arc::new(Semaphore::new(CALLS_PER_PEER));
-        let permits =
-            Arc::clone(self.0.replica_calls.permits.lock().entry(node).or_insert_with(new));
+        let permits = Arc::clone(self.permits.lock().entry(node).or_insert_with(new));
         let _permit = permits.acquire().await;
         let mut stream = transport.open(node, StreamClass::Snapshot, deadline).await?;
         stream.sender.write_frame(&mut [Bytes::from_static(CALL), request.encode()]).await?;
@@ -232,37 +237,37 @@ impl Cluster {
         response.and_then(ReplicaResponse::decode).ok_or(NoResponse::Malformed)
     }
 
-    async fn serve_replica_call(&self, request: ReplicaRequest) -> ReplicaResponse {
-        match self.0.replica_calls.serve.get() {
+    async fn handle_call(&self, request: ReplicaRequest) -> ReplicaResponse {
+        match self.handler.get() {
             Some(serve) => serve(request).await,
             None => ReplicaResponse::Rejected("it is starting".to_owned()),
         }
     }
-}
 
-/// Serves a stream of the snapshot class, which carries a call or a snapshot.
-pub(super) async fn accept(cluster: Cluster, mut stream: Stream) {
-    let from = stream.peer.node_id;
-    let first = timeout(REQUEST_TIMEOUT, stream.receiver.read_frame(REQUEST_MAX_BYTES)).await;
-    let Ok(Ok(Some(first))) = first else {
-        return debug!(%from, ?first, "a stream ended before its first frame");
-    };
-    if !first.starts_with(CALL) {
-        return snapshots::receive(cluster, stream, first).await;
-    }
-    let respond = async {
-        let response = match ReplicaRequest::decode(first.slice(CALL.len()..)) {
-            Some(request) => tokio::select! {
-                response = cluster.serve_replica_call(request) => response,
-                // The caller has given up.
-                stopped = stream.sender.acknowledged() => return stopped,
-            },
-            None => ReplicaResponse::Rejected("it cannot decode the request".to_owned()),
+    /// Serves a stream of the snapshot class, which carries a call or a snapshot.
+    pub(super) async fn accept(self: Arc<Self>, peers: Arc<RaftPeers>, mut stream: Stream) {
+        let from = stream.peer.node_id;
+        let first = timeout(REQUEST_TIMEOUT, stream.receiver.read_frame(REQUEST_MAX_BYTES)).await;
+        let Ok(Ok(Some(first))) = first else {
+            return debug!(%from, ?first, "a stream ended before its first frame");
         };
-        stream.sender.write_frame(&mut [response.encode()]).await
-    };
-    match timeout(SERVE_TIMEOUT, respond).await {
-        Ok(Ok(())) => stream.sender.finish(),
-        failure => debug!(%from, ?failure, "cannot respond to a replica's call"),
+        if !first.starts_with(CALL) {
+            return snapshots::receive(&self.local, &peers, stream, first).await;
+        }
+        let respond = async {
+            let response = match ReplicaRequest::decode(first.slice(CALL.len()..)) {
+                Some(request) => tokio::select! {
+                    response = self.handle_call(request) => response,
+                    // The caller has given up.
+                    stopped = stream.sender.acknowledged() => return stopped,
+                },
+                None => ReplicaResponse::Rejected("it cannot decode the request".to_owned()),
+            };
+            stream.sender.write_frame(&mut [response.encode()]).await
+        };
+        match timeout(SERVE_TIMEOUT, respond).await {
+            Ok(Ok(())) => stream.sender.finish(),
+            failure => debug!(%from, ?failure, "cannot respond to a replica's call"),
+        }
     }
 }

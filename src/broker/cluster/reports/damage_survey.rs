@@ -5,6 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    sync::Arc,
 };
 
 use futures::future::join_all;
@@ -15,13 +16,13 @@ use tokio::time::Instant;
 use super::damage::{
     DamageReport, LogReport, PARTITIONS_MAX, PartitionReport, ReplicaReport, Report, UncheckedNode,
 };
-use crate::{Cluster, REPLICA_STATES_MAX, ReplicaState};
+use crate::{REPLICA_STATES_MAX, ReplicaCalls, ReplicaState};
 
 /// The partitions to request from each node. `None` selects all replicas with a problem.
 type Queries = BTreeMap<NodeId, Option<Vec<TopicPartition>>>;
 
 pub struct DamageSurvey<'a> {
-    cluster: &'a Cluster,
+    replicas: &'a Arc<ReplicaCalls>,
     image: &'a MetadataImage,
     deadline: Instant,
     states: BTreeMap<(TopicPartition, NodeId), ReplicaState>,
@@ -29,10 +30,14 @@ pub struct DamageSurvey<'a> {
 }
 
 impl<'a> DamageSurvey<'a> {
-    pub fn new(cluster: &'a Cluster, image: &'a MetadataImage, deadline: Instant) -> Self {
+    pub fn new(
+        replicas: &'a Arc<ReplicaCalls>,
+        image: &'a MetadataImage,
+        deadline: Instant,
+    ) -> Self {
         let report =
             Report { repair_enabled: true, elections_compare_logs: true, ..Report::default() };
-        Self { cluster, image, deadline, states: BTreeMap::new(), report }
+        Self { replicas, image, deadline, states: BTreeMap::new(), report }
     }
 
     /// Reports the partitions with a problem, of one topic or of all that are visible.
@@ -105,9 +110,9 @@ impl<'a> DamageSurvey<'a> {
     }
 
     async fn collect(&mut self, queries: Queries, deadline: Instant) {
-        let cluster = self.cluster;
+        let replicas = self.replicas;
         let calls = queries.into_iter().map(|(node, ids)| async move {
-            (node, cluster.replica_states(node, ids, deadline).await)
+            (node, replicas.replica_states(node, ids, deadline).await)
         });
         for (node, result) in join_all(calls).await {
             match result {

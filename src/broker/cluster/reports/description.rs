@@ -2,14 +2,7 @@
 
 use ottla_core::base::{DirectoryId, NodeId};
 use ottla_quorum::{Member, Status};
-use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
-
-use crate::{
-    Cluster, LeaderError,
-    membership::formation::{Seed, diagnose},
-    wire::{Answer, Ask, Describe},
-};
 
 /// The quorum, as its leader sees it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -75,7 +68,7 @@ impl Replica {
 }
 
 impl Description {
-    fn of(status: &Status) -> Self {
+    pub(crate) fn of(status: &Status) -> Self {
         let (raft, configuration) = (&status.raft, &status.configuration);
         let replica = |(peer_id, member): (&u64, &Member)| {
             let progress = raft.peers.iter().find(|peer| peer.peer_id == *peer_id);
@@ -101,65 +94,6 @@ impl Description {
             is_changing: !roles.voters_outgoing.is_empty()
                 || raft.settled.is_none()
                 || configuration.successions().next().is_some(),
-        }
-    }
-}
-
-impl Cluster {
-    /// How the quorum stands. Asks its leader.
-    ///
-    /// # Errors
-    /// Where no leader answers.
-    pub async fn describe(&self, deadline: Instant) -> Result<Description, LeaderError> {
-        match self.ask_leader(&Ask::Describe(Describe {}), true, deadline).await? {
-            Answer::Description(description) => Ok(description),
-            _ => Err(LeaderError::NoLeader),
-        }
-    }
-
-    /// The same for a node that does not run: asks the leaders that its seeds know. None where no
-    /// leader that a majority confirms answers.
-    pub async fn describe_from_outside(&self, deadline: Instant) -> Option<Description> {
-        for (_, seed) in self.ask_seeds().await {
-            let Seed::Node(peer, standing) = seed else { continue };
-            let Some(leader) = &standing.leader else { continue };
-            let leader = self.find_leader(peer.node_id, leader, deadline).await;
-            let asked = self.ask(leader, Ask::Describe(Describe {}), deadline).await;
-            if let Ok(Answer::Description(description)) = asked {
-                return Some(description);
-            }
-        }
-        None
-    }
-
-    /// The cluster members that respond at the seeds of a node that is not running.
-    ///
-    /// # Errors
-    /// The explanation, if a seed rejects the connection and its state is therefore unknown.
-    pub async fn running_members(&self) -> Result<Vec<Member>, String> {
-        let seeds = self.ask_seeds().await;
-        let members = seeds.iter().filter_map(|(_, seed)| match seed {
-            Seed::Node(peer, standing) if standing.is_member && !standing.has_bad_store => {
-                Some(Member { node_id: peer.node_id, directory_id: peer.directory_id })
-            }
-            _ => None,
-        });
-        diagnose(&seeds).explain_rejection().map_or_else(|| Ok(members.collect()), Err)
-    }
-
-    pub(crate) async fn describe_here(&self, deadline: Instant) -> Answer {
-        let Some(quorum) = self.quorum() else { return self.not_leader() };
-        // One that was deposed and does not know would say how things were.
-        let mut deposed = quorum.watch_status();
-        let is_confirmed = tokio::select! {
-            read = timeout_at(deadline, quorum.read_index()) => matches!(read, Ok(Ok(_))),
-            _ = deposed.wait_for(|status| !status.is_leader()) => false,
-        };
-        let status = quorum.status();
-        if is_confirmed && status.is_leader() {
-            Answer::Description(Description::of(&status))
-        } else {
-            self.not_leader()
         }
     }
 }

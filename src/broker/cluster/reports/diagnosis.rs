@@ -5,7 +5,7 @@
 
 use ottla_transport::{CallError, ConnectError};
 
-use crate::leader::AskError;
+use crate::local_node::AskError;
 
 /// Why a node cannot be reached, the most specific cause first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

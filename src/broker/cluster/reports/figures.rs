@@ -3,6 +3,8 @@
 //! Nobody keeps these figures but their node, so all are asked at once, and none is waited for
 //! beyond the deadline: who does not answer is shown as such.
 
+use std::sync::{Arc, OnceLock};
+
 use futures::future::join_all;
 use ottla_core::base::NodeId;
 use ottla_metadata::{MetadataImage, Partition};
@@ -11,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
-    Cluster, NodeSummary,
+    LocalNode, NodeSummary,
     wire::{Answer, Ask, Figures},
 };
 
@@ -164,26 +166,40 @@ impl LagFigures {
     }
 }
 
-/// Says what this node holds and does.
-pub(crate) type SayFigures = Box<dyn Fn() -> Option<NodeFigures> + Send + Sync>;
+/// Returns `None` once the node has stopped. Must neither block nor hold the cluster.
+type ReportMetrics = Box<dyn Fn() -> Option<NodeFigures> + Send + Sync>;
 
-impl Cluster {
-    /// Whoever asks for this node's figures is told what `say` returns: none once the node has
-    /// stopped. Once. It must neither block nor hold the cluster.
-    pub fn serve_figures(&self, say: SayFigures) {
-        drop(self.0.figures.set(say));
+/// Reports this node's [`NodeFigures`], and collects those of all nodes.
+pub struct MetricsExchange {
+    local: Arc<LocalNode>,
+    source: OnceLock<ReportMetrics>,
+}
+
+impl MetricsExchange {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Arc<Self> {
+        Arc::new(Self { local, source: OnceLock::new() })
+    }
+
+    /// Sets the source of this node's metrics. Only the first one has an effect.
+    pub fn serve(&self, report: ReportMetrics) {
+        drop(self.source.set(report));
+    }
+
+    /// Whether this node's logs are not open yet: the source is set only afterwards.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.source.get().is_none()
     }
 
     /// The status of all registered nodes. Returns by the deadline.
     pub async fn cluster_summary(&self, deadline: Instant) -> ClusterSummary {
-        let standing = self.summary();
-        let image = self.quorum().map(Handle::image);
+        let standing = NodeSummary::of(&self.local);
+        let image = self.local.quorum().map(Handle::image);
         let brokers = image.iter().flat_map(|image| image.nodes());
         let asked = brokers.map(|broker| async {
             if broker.fenced {
                 return (broker.id, BrokerState::Away, None);
             }
-            let figures = self.figures_of(broker.id, deadline).await;
+            let figures = self.metrics_of(broker.id, deadline).await;
             let is_there = figures.is_some();
             let state = if is_there { BrokerState::There } else { BrokerState::Silent };
             (broker.id, state, figures)
@@ -191,19 +207,19 @@ impl Cluster {
         ClusterSummary { standing, nodes: summaries(join_all(asked).await) }
     }
 
-    async fn figures_of(&self, node: NodeId, deadline: Instant) -> Option<NodeFigures> {
-        if node == self.node_id() {
-            return self.figures_here();
+    async fn metrics_of(&self, node: NodeId, deadline: Instant) -> Option<NodeFigures> {
+        if node == self.local.node_id() {
+            return self.own_metrics();
         }
-        match self.ask(node, Ask::Figures(Figures {}), deadline).await {
+        match self.local.request(node, Ask::Figures(Figures {}), deadline).await {
             Ok(Answer::Figures(figures)) => Some(figures),
             _ => None,
         }
     }
 
-    /// What this node says, while it has its logs.
-    pub(crate) fn figures_here(&self) -> Option<NodeFigures> {
-        self.0.figures.get().and_then(|say| say())
+    /// `None` unless this node's logs are open.
+    pub(crate) fn own_metrics(&self) -> Option<NodeFigures> {
+        self.source.get().and_then(|report| report())
     }
 }
 

@@ -9,7 +9,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -24,7 +24,7 @@ use tokio::{
 use tracing::debug;
 
 use crate::{
-    Cluster,
+    LocalNode,
     partition_message::partition_message,
     wire::{Answer, Ask},
 };
@@ -130,7 +130,7 @@ partition_message! {
 }
 
 /// The state for serving the requests of peers.
-pub(crate) struct Server {
+struct Server {
     local_offsets: ServeLogOffsets,
     timestamps: ServeTimestamps,
     last_batch: Mutex<Weak<Batch>>,
@@ -167,16 +167,26 @@ impl Server {
     }
 }
 
-impl Cluster {
+/// Requests the offsets of peers' replicas, and serves and relays their requests.
+pub struct OffsetExchange {
+    local: Arc<LocalNode>,
+    server: OnceLock<Server>,
+}
+
+impl OffsetExchange {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Arc<Self> {
+        Arc::new(Self { local, server: OnceLock::new() })
+    }
+
     /// Sets the handlers for the requests of peers. Only the first call has an effect.
-    pub fn serve_log_offsets(&self, local_offsets: ServeLogOffsets, timestamps: ServeTimestamps) {
+    pub fn serve(&self, local_offsets: ServeLogOffsets, timestamps: ServeTimestamps) {
         let server = Server { local_offsets, timestamps, last_batch: Mutex::default() };
-        drop(self.0.log_offsets.set(server));
+        drop(self.server.set(server));
     }
 
     /// The offsets of those `partitions` that have an in-sync replica on `node`, or `None` if the
     /// node does not respond by `deadline`.
-    pub async fn log_offsets(
+    pub async fn request(
         &self,
         node: NodeId,
         partitions: &[TopicPartition],
@@ -186,7 +196,7 @@ impl Cluster {
         let mut found = Reported::default();
         for chunk in partitions.chunks(PARTITIONS_MAX) {
             let request = LogOffsets::request(chunk, positions, false);
-            let response = self.ask(node, Ask::LogOffsets(request), deadline).await;
+            let response = self.local.request(node, Ask::LogOffsets(request), deadline).await;
             let response = response
                 .inspect_err(|error| debug!(%node, %error, "cannot request log offsets"))
                 .ok()?;
@@ -198,7 +208,7 @@ impl Cluster {
 
     /// The offsets of those `partitions` whose leader shares no partition with this node, as far as
     /// the quorum leader provides them. The caller requests all others directly.
-    pub async fn relayed_log_offsets(
+    pub async fn request_relayed(
         &self,
         partitions: &BTreeSet<TopicPartition>,
         positions: &Positions,
@@ -207,7 +217,10 @@ impl Cluster {
         let Some(ask) = self.relay_request(partitions, positions, image) else {
             return Reported::default();
         };
-        match self.ask_leader(&ask, true, Instant::now() + RELAY_TIMEOUT).await {
+        // If this node has become the leader meanwhile, the caller requests the offsets directly.
+        let serve_here = || std::future::ready(Answer::refused("this node is the quorum leader"));
+        let deadline = Instant::now() + RELAY_TIMEOUT;
+        match self.local.request_leader(&ask, true, deadline, serve_here).await {
             Ok(Answer::LogOffsets(response)) => response.into_reported(),
             _ => {
                 debug!("the controller did not relay the request for log offsets");
@@ -222,11 +235,11 @@ impl Cluster {
         positions: &Positions,
         image: &MetadataImage,
     ) -> Option<Ask> {
-        if partitions.is_empty() || self.quorum()?.status().is_leader() {
+        if partitions.is_empty() || self.local.quorum()?.status().is_leader() {
             return None;
         }
         let mut peers = BTreeSet::<NodeId>::new();
-        for own in image.partitions_of(self.node_id()).filter_map(|id| image.partition(id)) {
+        for own in image.partitions_of(self.local.node_id()).filter_map(|id| image.partition(id)) {
             peers.extend(own.replicas.iter().copied());
         }
         let needs_relay = |id: &TopicPartition| {
@@ -240,8 +253,8 @@ impl Cluster {
         Some(Ask::LogOffsets(LogOffsets::request(&partitions, positions, true)))
     }
 
-    pub(crate) async fn log_offsets_here(&self, request: LogOffsets) -> Answer {
-        let Some(server) = self.0.log_offsets.get() else {
+    pub(crate) async fn handle_request(&self, request: LogOffsets) -> Answer {
+        let Some(server) = self.server.get() else {
             return Answer::refused("it is starting");
         };
         let (relay, requested) = (request.relay, request.into_reported());
@@ -283,18 +296,19 @@ impl Cluster {
 
     async fn run_offsets_batch(&self, batch: &Batch) -> Reported {
         sleep_until(batch.closes_at).await;
-        let Some(quorum) = self.quorum() else { return Reported::default() };
+        let Some(quorum) = self.local.quorum() else { return Reported::default() };
         let image = quorum.image();
         let (partitions, positions) = batch.requested.lock().clone();
         let mut requests = BTreeMap::<NodeId, Vec<TopicPartition>>::new();
         for id in partitions {
-            if let Some(leader) = leader_of(&image, id).filter(|node| *node != self.node_id()) {
+            if let Some(leader) = leader_of(&image, id).filter(|node| *node != self.local.node_id())
+            {
                 requests.entry(leader).or_default().push(id);
             }
         }
         let (mut calls, deadline) = (Vec::new(), Instant::now() + BATCH_TIMEOUT);
         for (leader, ids) in &requests {
-            calls.push(self.log_offsets(*leader, ids, &positions, deadline));
+            calls.push(self.request(*leader, ids, &positions, deadline));
         }
         let mut found = Reported::default();
         for response in join_all(calls).await.into_iter().flatten() {

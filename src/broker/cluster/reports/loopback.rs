@@ -9,7 +9,7 @@ use ottla_core::{
 use ottla_metadata::{CLUSTER_LISTENER, MetadataImage};
 use ottla_transport::Transport;
 
-use crate::Cluster;
+use crate::LocalNode;
 
 /// The warnings for a starting node, which knows its peers only from its seeds.
 pub fn loopback_warnings(config: &NodeConfig) -> Vec<String> {
@@ -22,29 +22,26 @@ pub fn loopback_warnings(config: &NodeConfig) -> Vec<String> {
     listeners.filter_map(|(name, host)| warning(config.node_id, name, host)).collect()
 }
 
-impl Cluster {
-    /// The warnings for all registered brokers and connected peers.
-    pub(crate) fn loopback_warnings(&self, image: &MetadataImage) -> Vec<String> {
-        let peers = self.transport().map(Transport::inbound_peers).unwrap_or_default();
-        let own = image.broker(self.node_id()).and_then(|own| own.endpoint(CLUSTER_LISTENER));
-        let has_remote_peer = peers.iter().any(|peer| !is_loopback_ip(peer.remote.ip()));
-        if !has_remote_peer && !has_remote_seed(&self.0.config.seeds, own.map(|own| &*own.host)) {
-            return Vec::new();
-        }
-        let mut warnings = BTreeSet::new();
-        for broker in image.nodes() {
-            let endpoints = broker.endpoints.iter();
-            warnings.extend(endpoints.filter_map(|one| warning(broker.id, &one.name, &one.host)));
-        }
-        // A node that its peers cannot reach may never register.
-        for peer in &peers {
-            let advertised = peer.advertised.as_ref();
-            warnings.extend(
-                advertised.and_then(|at| warning(peer.node_id, CLUSTER_LISTENER, &at.host)),
-            );
-        }
-        warnings.into_iter().collect()
+/// The warnings for all registered brokers and connected peers.
+pub(crate) fn cluster_warnings(local: &LocalNode, image: &MetadataImage) -> Vec<String> {
+    let peers = local.transport().map(Transport::inbound_peers).unwrap_or_default();
+    let own = image.broker(local.node_id()).and_then(|own| own.endpoint(CLUSTER_LISTENER));
+    let has_remote_peer = peers.iter().any(|peer| !is_loopback_ip(peer.remote.ip()));
+    if !has_remote_peer && !has_remote_seed(&local.config().seeds, own.map(|own| &*own.host)) {
+        return Vec::new();
     }
+    let mut warnings = BTreeSet::new();
+    for broker in image.nodes() {
+        let endpoints = broker.endpoints.iter();
+        warnings.extend(endpoints.filter_map(|one| warning(broker.id, &one.name, &one.host)));
+    }
+    // A node that its peers cannot reach may never register.
+    for peer in &peers {
+        let advertised = peer.advertised.as_ref();
+        warnings
+            .extend(advertised.and_then(|at| warning(peer.node_id, CLUSTER_LISTENER, &at.host)));
+    }
+    warnings.into_iter().collect()
 }
 
 fn has_remote_seed(seeds: &[Address], own_host: Option<&str>) -> bool {
@@ -136,8 +133,7 @@ mod tests {
                 suspicion_timeout: Duration::ZERO,
                 seed: 1,
             };
-            let cluster = Cluster::new(cluster_config, Runtimes::default());
-            cluster.loopback_warnings(&image)
+            cluster_warnings(&LocalNode::new(cluster_config, Runtimes::default()), &image)
         };
         assert!(warnings("b:9192")[0].starts_with("node 2 advertises the loopback address"));
         assert!(warnings("localhost:9192").is_empty());

@@ -5,6 +5,7 @@ use ottla_quorum::Handle;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::loopback;
 use crate::{
     BrokerState, Cluster, ClusterSummary, membership::leaderless::RECOVERY_ADVICE, zones::Zones,
 };
@@ -31,17 +32,18 @@ impl Cluster {
     /// the deadline.
     pub async fn status(&self, deadline: Instant) -> ClusterStatus {
         let (mut summary, confirmed) =
-            tokio::join!(self.cluster_summary(deadline), self.describe(deadline));
-        let image = self.quorum().map(Handle::image).unwrap_or_default();
+            tokio::join!(self.metrics.cluster_summary(deadline), self.members.describe(deadline));
+        let image = self.local.quorum().map(Handle::image).unwrap_or_default();
         summary.standing.leader = confirmed.ok().map(|description| description.leader);
         let mut problem = None;
         if summary.standing.leader.is_none() {
             discount_unresponsive(&mut summary, &image);
-            let blocker = self.0.blocker.lock().clone();
+            let blocker = self.blocker.get();
             problem = Some(blocker.unwrap_or_else(|| default_problem(summary.standing.member)));
         }
-        let (mut warnings, zones) = (self.loopback_warnings(&image), self.zones());
-        warnings.extend(self.0.seed_warning.lock().clone());
+        let mut warnings = loopback::cluster_warnings(&self.local, &image);
+        let zones = self.zones.read();
+        warnings.extend(self.foreign_seeds.warning());
         warnings.extend(zones.iter().flat_map(Zones::warnings));
         ClusterStatus { summary, problem, warnings, zones }
     }

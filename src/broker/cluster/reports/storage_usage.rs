@@ -3,14 +3,14 @@
 //! A request carries the sender's usage, and a response the receiver's. The quorum leader adds the sum
 //! of all nodes but the sender.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_core::base::NodeId;
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::{
-    Cluster,
+    LocalNode,
     wire::{Answer, Ask},
 };
 
@@ -126,24 +126,34 @@ impl UsageTable {
     }
 }
 
-impl Cluster {
-    pub fn storage_usage(&self) -> MutexGuard<'_, UsageTable> {
-        self.0.storage_usage.lock()
+/// Holds the [`UsageTable`], and exchanges usage with peers.
+pub struct UsageExchange {
+    local: Arc<LocalNode>,
+    table: Mutex<UsageTable>,
+}
+
+impl UsageExchange {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Arc<Self> {
+        Arc::new(Self { local, table: Mutex::default() })
+    }
+
+    pub fn table(&self) -> MutexGuard<'_, UsageTable> {
+        self.table.lock()
     }
 
     /// The node that collects the usage: the quorum leader.
-    pub fn usage_collector(&self) -> Option<NodeId> {
-        Some(self.quorum()?.status().leader()?.node_id)
+    pub fn collector(&self) -> Option<NodeId> {
+        Some(self.local.quorum()?.status().leader()?.node_id)
     }
 
     /// `None` if the peer does not respond. Needs metadata level 4.
-    pub async fn exchange_usage(
+    pub async fn exchange(
         &self,
         peer: NodeId,
         own: Option<StorageUsage>,
         deadline: Instant,
     ) -> Option<UsageResponse> {
-        match self.ask(peer, Ask::StorageUsage(UsageRequest { own }), deadline).await {
+        match self.local.request(peer, Ask::StorageUsage(UsageRequest { own }), deadline).await {
             Ok(Answer::StorageUsage(response)) => Some(response),
             _ => None,
         }

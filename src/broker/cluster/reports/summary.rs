@@ -6,7 +6,7 @@ use ottla_metadata::MetadataImage;
 use ottla_quorum::Handle;
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Description, Founded, MovesSummary, Replica};
+use crate::{Description, Founded, LocalNode, MovesSummary, Replica};
 
 /// How a node stands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -169,19 +169,19 @@ impl From<Founded> for FoundingSummary {
     }
 }
 
-impl Cluster {
-    /// How this node stands.
+impl NodeSummary {
+    /// The status of this node.
     #[must_use]
-    pub fn summary(&self) -> NodeSummary {
-        let member = self.member();
-        let quorum = self.quorum();
+    pub fn of(local: &LocalNode) -> Self {
+        let member = local.member();
+        let quorum = local.quorum();
         let status = quorum.map(Handle::status);
         let cluster = status.as_ref().map(|status| status.identity.cluster_id);
-        NodeSummary {
+        Self {
             node: member.node_id.0,
             directory: member.directory_id.to_string(),
             member: quorum.is_some(),
-            cluster_id: cluster.or(self.0.config.cluster_id).map(|id| id.to_string()),
+            cluster_id: cluster.or(local.config().cluster_id).map(|id| id.to_string()),
             peer: status.as_ref().map(|status| status.identity.peer_id),
             leader: status.and_then(|status| status.leader()).map(|member| member.node_id.0),
             applied: quorum.map_or(0, Handle::applied_index),

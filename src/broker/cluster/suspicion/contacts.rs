@@ -1,15 +1,22 @@
-//! What this node knows about the liveness of its peers without sending them anything.
+//! What this node knows about the liveness of its peers.
+//!
+//! [`Contacts`] records their messages, connections and exits, which costs no traffic. It probes a
+//! peer only if a caller needs a response from it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 use ottla_core::base::{BrokerEpoch, NodeId};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use crate::Cluster;
+use crate::{
+    LocalNode,
+    wire::{Answer, Ask, Inquire},
+};
 
 /// How long a lost connection makes a node suspect: enough to elect a controller that fences it. If
 /// it is still unfenced then, the controller reaches it.
@@ -18,9 +25,12 @@ pub const SUSPICION_MAX: Duration = Duration::from_secs(3);
 const UNDETECTED_SUSPICION_MAX: Duration = Duration::from_secs(30);
 /// How long an exit counts. On a saturated machine the next controller can take many seconds.
 const EXIT_MAX: Duration = Duration::from_secs(30);
+/// The pause before a failed probe is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-#[derive(Debug, Default)]
-pub(crate) struct Contacts {
+/// The evidence that each peer is alive, or has exited.
+pub struct Contacts {
+    local: Arc<LocalNode>,
     /// The time of each node's last Raft message or handshake.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
     connected: Mutex<BTreeSet<NodeId>>,
@@ -32,6 +42,16 @@ pub(crate) struct Contacts {
 }
 
 impl Contacts {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Arc<Self> {
+        Arc::new(Self {
+            local,
+            heard: Mutex::default(),
+            connected: Mutex::default(),
+            suspects: Mutex::default(),
+            exits: Mutex::default(),
+        })
+    }
+
     pub(crate) fn handle_message(&self, node: NodeId) {
         self.heard.lock().insert(node, Instant::now());
     }
@@ -55,26 +75,24 @@ impl Contacts {
     pub(super) fn handle_listening(&self, node: NodeId) {
         self.exits.lock().remove(&node);
     }
-}
 
-impl Cluster {
     /// The nodes that may just have exited, and since when. Empty in a healthy cluster.
     pub fn suspects(&self) -> BTreeMap<NodeId, Instant> {
         let max = self.suspicion_max();
-        let mut suspects = self.0.contacts.suspects.lock();
+        let mut suspects = self.suspects.lock();
         suspects.retain(|_, since| since.elapsed() < max);
         suspects.clone()
     }
 
     /// How long a node stays suspect unless it responds.
     pub fn suspicion_max(&self) -> Duration {
-        let has_detector = !self.0.config.suspicion_timeout.is_zero();
+        let has_detector = !self.local.config().suspicion_timeout.is_zero();
         if has_detector { SUSPICION_MAX } else { UNDETECTED_SUSPICION_MAX }
     }
 
     /// The nodes whose processes seem to have exited, and when.
     pub(super) fn exits(&self) -> BTreeMap<NodeId, Instant> {
-        let mut exits = self.0.contacts.exits.lock();
+        let mut exits = self.exits.lock();
         exits.retain(|node, (at, epoch)| {
             at.elapsed() < EXIT_MAX && self.epoch_of(*node) == Some(*epoch)
         });
@@ -82,20 +100,20 @@ impl Cluster {
     }
 
     fn epoch_of(&self, node: NodeId) -> Option<BrokerEpoch> {
-        Some(self.quorum()?.image().broker(node)?.epoch)
+        Some(self.local.quorum()?.image().broker(node)?.epoch)
     }
 
     pub(super) fn handle_exit(&self, node: NodeId) {
         self.suspect(node);
         if let Some(epoch) = self.epoch_of(node) {
-            self.0.contacts.exits.lock().insert(node, (Instant::now(), epoch));
+            self.exits.lock().insert(node, (Instant::now(), epoch));
         }
         self.report_unreachable(node);
     }
 
     /// Tells Raft that messages do not reach `node`.
     fn report_unreachable(&self, node: NodeId) {
-        let Some(quorum) = self.quorum() else { return };
+        let Some(quorum) = self.local.quorum() else { return };
         for (peer_id, member) in &quorum.status().configuration.members {
             if member.node_id == node {
                 quorum.unreachable(*peer_id);
@@ -105,8 +123,8 @@ impl Cluster {
 
     /// A failure to connect is no evidence, because only the path from this node may be blocked.
     pub(crate) fn handle_unreachable(&self, node: NodeId) {
-        let was_connected = self.0.contacts.connected.lock().remove(&node);
-        if self.transport().is_some_and(|transport| transport.has_peer_stopped(node)) {
+        let was_connected = self.connected.lock().remove(&node);
+        if self.local.transport().is_some_and(|transport| transport.has_peer_stopped(node)) {
             return self.handle_exit(node);
         }
         if was_connected {
@@ -116,9 +134,37 @@ impl Cluster {
     }
 
     fn suspect(&self, node: NodeId) {
-        let Some(quorum) = self.quorum() else { return };
+        let Some(quorum) = self.local.quorum() else { return };
         if quorum.image().broker(node).is_some_and(|broker| broker.is_active()) {
-            self.0.contacts.suspects.lock().insert(node, Instant::now());
+            self.suspects.lock().insert(node, Instant::now());
         }
+    }
+
+    /// Waits until a node reports that its logs are open. Never returns if it does not.
+    pub async fn wait_for(&self, node: NodeId, deadline: Instant) {
+        loop {
+            let sent = Instant::now();
+            if self.has_logs_open(node, deadline).await == Some(true) {
+                return self.handle_alive(node, sent);
+            }
+            // It may only have restarted, which closes the connections to it.
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// `None` if the node does not respond.
+    async fn has_logs_open(&self, node: NodeId, deadline: Instant) -> Option<bool> {
+        match self.local.request(node, Ask::Inquire(Inquire {}), deadline).await {
+            Ok(Answer::Standing(standing)) => Some(!standing.is_starting),
+            _ => None,
+        }
+    }
+
+    /// Counts a response like one to a heartbeat. Returns `node`.
+    pub(super) async fn probe_overdue(self: Arc<Self>, node: NodeId, deadline: Instant) -> NodeId {
+        if self.has_logs_open(node, deadline).await.is_some() {
+            self.handle_message(node);
+        }
+        node
     }
 }

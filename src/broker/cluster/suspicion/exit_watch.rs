@@ -11,6 +11,8 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -24,7 +26,7 @@ use tokio::{
 };
 use tracing::{debug, info};
 
-use crate::{Cluster, view::Published};
+use crate::{Contacts, LocalNode, view::Published};
 
 /// A node that listens registers with this feature. No level of it is ever finalized, and every
 /// release stores features that it does not know.
@@ -37,15 +39,32 @@ const BACKOFF_MAX: Duration = Duration::from_secs(600);
 /// The accepted connections that a node holds beyond two per registered node.
 const SPARE_CONNECTIONS: usize = 16;
 
-impl Cluster {
+/// Reports the exits of other brokers to [`Contacts`].
+pub struct ExitWatch {
+    local: Arc<LocalNode>,
+    contacts: Arc<Contacts>,
+    /// Where the transport's socket is bound, unless it is simulated.
+    system_address: OnceLock<SocketAddr>,
+}
+
+impl ExitWatch {
+    pub(crate) fn new(local: Arc<LocalNode>, contacts: Arc<Contacts>) -> Arc<Self> {
+        Arc::new(Self { local, contacts, system_address: OnceLock::new() })
+    }
+
+    /// Records that the transport uses a socket of the operating system. Once.
+    pub fn set_system_address(&self, address: SocketAddr) {
+        let _ = self.system_address.set(address);
+    }
+
     /// Watches the other brokers in `tasks`. Returns whether they can watch this node.
-    pub async fn start_exit_watch(&self, published: &Published, tasks: &mut JoinSet<()>) -> bool {
+    pub async fn start(self: &Arc<Self>, published: &Published, tasks: &mut JoinSet<()>) -> bool {
         // Without the failure detector, a suspect would not be fenced soon.
-        let is_enabled = !self.0.config.suspicion_timeout.is_zero();
-        let Some(&address) = self.0.system_address.get().filter(|_| is_enabled) else {
+        let is_enabled = !self.local.config().suspicion_timeout.is_zero();
+        let Some(&address) = self.system_address.get().filter(|_| is_enabled) else {
             return false;
         };
-        tasks.spawn(self.clone().watch_brokers(published.clone()));
+        tasks.spawn(Arc::clone(self).watch_brokers(published.clone()));
         // That broker may share this host, and must find its port free when it restarts.
         let bound = if is_client_port(&published.image(), address.port()) {
             Err(io::Error::other("a broker has a client listener with this port"))
@@ -70,23 +89,23 @@ impl Cluster {
 
     /// Lets the watches run first if a connection has closed just before the caller's request
     /// arrived. The runtime may wake both together, and then starts with the later one.
-    pub async fn yield_to_exit_watch(&self) {
-        if self.0.system_address.get().is_some() {
+    pub async fn yield_to_watches(&self) {
+        if self.system_address.get().is_some() {
             tokio::task::yield_now().await;
         }
     }
 
-    async fn watch_brokers(self, published: Published) {
+    async fn watch_brokers(self: Arc<Self>, published: Published) {
         let mut tasks = JoinSet::new();
         let mut watches: BTreeMap<(NodeId, BrokerEpoch), AbortHandle> = BTreeMap::new();
         loop {
             let image = published.image();
             let mut outdated = std::mem::take(&mut watches);
-            for broker in image.brokers().filter(|broker| broker.id != self.node_id()) {
+            for broker in image.brokers().filter(|broker| broker.id != self.local.node_id()) {
                 let Some((host, port)) = watched_address(broker) else { continue };
                 let key = (broker.id, broker.epoch);
                 let watch = outdated.remove(&key).unwrap_or_else(|| {
-                    tasks.spawn(self.clone().watch_broker(broker.id, host.to_owned(), port))
+                    tasks.spawn(Arc::clone(&self).watch_broker(broker.id, host.to_owned(), port))
                 });
                 watches.insert(key, watch);
             }
@@ -98,18 +117,18 @@ impl Cluster {
         }
     }
 
-    async fn watch_broker(self, node: NodeId, host: String, port: u16) {
+    async fn watch_broker(self: Arc<Self>, node: NodeId, host: String, port: u16) {
         // The controller has just unfenced it, so an earlier suspicion is outdated.
-        self.0.contacts.handle_alive(node, Instant::now());
+        self.contacts.handle_alive(node, Instant::now());
         let mut backoff = BACKOFF_MIN;
         loop {
             let started = Instant::now();
             match timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), port))).await {
                 Ok(Ok(mut stream)) => {
-                    self.0.contacts.handle_listening(node);
+                    self.contacts.handle_listening(node);
                     // A node never writes, so any result means that the connection is over.
                     let _ = stream.read_u8().await;
-                    self.handle_exit(node);
+                    self.contacts.handle_exit(node);
                     if started.elapsed() > 2 * CONNECT_TIMEOUT {
                         backoff = BACKOFF_MIN;
                     }

@@ -15,6 +15,7 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::spread::{Spread, may_be_promoted};
+pub use self::survey::ZoneSurvey;
 
 /// With fewer zones, one of them always has at least half of the voters.
 const REDUNDANT_ZONES: usize = 3;

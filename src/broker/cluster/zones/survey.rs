@@ -1,6 +1,9 @@
 //! Reads the zones from this node's metadata and quorum configuration, without a request to a peer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock},
+};
 
 use ottla_core::{
     base::NodeId,
@@ -9,26 +12,37 @@ use ottla_core::{
 use ottla_metadata::{ConfigResource, MetadataImage, Partition};
 
 use super::{Spread, Zone, Zones, may_be_promoted};
-use crate::Cluster;
+use crate::LocalNode;
 
-impl Cluster {
+/// Reads the cluster's [`Zones`].
+pub struct ZoneSurvey {
+    local: Arc<LocalNode>,
+    /// `min.insync.replicas` in the config file.
+    static_min_isr: OnceLock<usize>,
+}
+
+impl ZoneSurvey {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Self {
+        Self { local, static_min_isr: OnceLock::new() }
+    }
+
     /// Records the config file's `min.insync.replicas`, which applies if the metadata has none.
     pub fn set_static_min_isr(&self, config: &NodeConfig) {
         let none = BTreeMap::<String, String>::new();
         let layers = TopicLayers { topic: &none, broker: config.layers(&none, &none) };
         let min_isr = TopicConfig::resolve(layers).min_insync_replicas.unsigned_abs();
-        self.0.static_min_isr.get_or_init(|| min_isr as usize);
+        self.static_min_isr.get_or_init(|| min_isr as usize);
     }
 
     /// The zones and their risks. A replica that is still being copied gives no protection yet.
-    pub fn zones(&self) -> Option<Zones> {
-        let quorum = self.quorum()?;
+    pub fn read(&self) -> Option<Zones> {
+        let quorum = self.local.quorum()?;
         let (status, image) = (quorum.status(), quorum.image());
         let (members, peers) = (&status.configuration.members, &status.configuration.conf_state);
         let voters = peers.voters.iter().filter_map(|peer_id| members.get(peer_id));
         let mut zones = layout(&image, &voters.map(|member| member.node_id).collect());
         let default = min_isr(&image, &ConfigResource::all_brokers())
-            .or_else(|| self.0.static_min_isr.get().copied())
+            .or_else(|| self.static_min_isr.get().copied())
             .unwrap_or(1);
         zones.assess(image.topics().flat_map(|topic| {
             let min = min_isr(&image, &ConfigResource::topic(&topic.name)).unwrap_or(default);

@@ -91,7 +91,7 @@ async fn check(
     loop {
         let is_visible = |topic: &str| state.guard.may_describe_topic(&caller, topic);
         let verdict = match state.operator.cluster() {
-            Some(cluster) => Some(cluster.can_stop(request, is_visible).await),
+            Some(cluster) => Some(cluster.health.can_stop(request, is_visible).await),
             None => None,
         };
         let verdict =

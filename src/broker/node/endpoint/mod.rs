@@ -110,7 +110,8 @@ fn serving_route(config: &NodeConfig, readiness: &Readiness, operator: &Operator
     let (readiness, operator) = (readiness.clone(), operator.clone());
     let is_controller_only = config.is_controller_only();
     let respond = move || {
-        let is_shut_out = operator.cluster().is_some_and(|cluster| cluster.is_shut_out());
+        let is_shut_out =
+            operator.cluster().is_some_and(|cluster| cluster.leader_search.is_shut_out());
         std::future::ready(http::verdict(&for_clients(&readiness, is_shut_out, is_controller_only)))
     };
     Router::new().route("/servingz", get(respond))

@@ -103,7 +103,7 @@ impl NodeHost {
         let context = &services.context;
         let (config, security) = (Arc::clone(&context.node), services.security.clone());
         let threads = services.blocking.parallelism().clamp(2, THREADS_MAX);
-        let transport = context.cluster.transport().cloned();
+        let transport = context.cluster.local.transport().cloned();
         Self {
             name,
             services: Arc::downgrade(services),

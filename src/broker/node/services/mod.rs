@@ -112,7 +112,7 @@ impl Services {
             links: Mutex::default(),
             tasks: Mutex::new(Some(JoinSet::new())),
         });
-        if let Some(transport) = context.cluster.transport().cloned() {
+        if let Some(transport) = context.cluster.local.transport().cloned() {
             let dialer = streams::Dialer { service: ServiceName::Console, transport };
             context.relay.attach(Box::new(dialer));
         }

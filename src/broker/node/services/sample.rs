@@ -41,8 +41,8 @@ pub(super) async fn node(context: &Context, metrics: &Registry) -> (NodeSample, 
         partitions.extend(partition_id(&image, &one.topic, one.partition));
     }
     // Before the counters are read, because the caller derives rates from the time of the return.
-    let relayed =
-        context.cluster.relayed_log_offsets(&partitions, &BTreeSet::new(), &image).await.ranges;
+    let exchange = &context.cluster.log_offsets;
+    let relayed = exchange.request_relayed(&partitions, &BTreeSet::new(), &image).await.ranges;
     let volumes = spaces.unwrap_or_default().into_iter().filter_map(|(_, space)| space);
     let fullest = volumes
         .min_by_key(|it| u128::from(it.usable_bytes) * 1_000 / u128::from(it.total_bytes.max(1)));

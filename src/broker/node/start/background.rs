@@ -50,8 +50,9 @@ impl Startup {
                 partitions: Arc::clone(partitions),
                 published: published.clone(),
                 quorum: quorum.clone(),
-                controllers: cluster.controllers(),
-                cluster: cluster.clone(),
+                controllers: cluster.controllers.clone(),
+                log_report_delay: Arc::clone(&cluster.log_report_delay),
+                replica_calls: Arc::clone(&cluster.replica_calls),
                 clock: Arc::clone(&seams.clock),
                 statuses: Arc::clone(statuses),
                 registry: seams.registry.clone(),
@@ -85,12 +86,13 @@ impl Startup {
             tasks.spawn(scrubber.run());
         }
         let node = config.node_id();
-        let tombstones = Tombstones::new(node, cluster.clone(), published.clone(), partitions());
+        let calls = Arc::clone(&cluster.replica_calls);
+        let tombstones = Tombstones::new(node, calls, published.clone(), partitions());
         let repair = repair::Repair {
             node,
             partitions: partitions(),
             published: published.clone(),
-            cluster: cluster.clone(),
+            replica_calls: Arc::clone(&cluster.replica_calls),
             remote,
             statuses: Arc::clone(statuses),
             tombstones: Arc::clone(&tombstones),
@@ -111,14 +113,14 @@ impl Startup {
             node,
             partitions(),
             published.clone(),
-            cluster.clone(),
+            Arc::clone(&cluster.storage_usage),
             stop.clone(),
         ));
         let resignations = Resignations {
             node,
             partitions: partitions(),
             published: published.clone(),
-            cluster: cluster.clone(),
+            health: Arc::clone(&cluster.health),
         };
         tasks.spawn(resignations.run());
         tasks.spawn(moves::run(partitions(), config.clone(), stop.clone()));
@@ -136,7 +138,13 @@ impl Startup {
         security: &Security,
     ) -> AuditTopic {
         let Handles { cluster, partitions, published, dynamic, .. } = handles;
-        let topic = AuditTopic::start(&self.config, published, partitions, cluster);
+        let topic = AuditTopic::start(
+            &self.config,
+            published,
+            partitions,
+            Arc::clone(&cluster.audit),
+            cluster.controllers.clone(),
+        );
         self.tasks.spawn(follow_listeners(
             security.audit.clone(),
             dynamic.clone(),
@@ -162,12 +170,13 @@ impl Startup {
             &seams.registry,
             tasks,
         );
+        let offsets = Arc::clone(&cluster.log_offsets);
         let lag =
-            GroupLag::new(dynamic.clone(), published.clone(), Arc::clone(partitions), cluster);
+            GroupLag::new(dynamic.clone(), published.clone(), Arc::clone(partitions), &offsets);
         tasks.spawn(Arc::clone(&lag).run(
             groups.clone(),
             shares.clone(),
-            cluster.clone(),
+            offsets,
             Arc::clone(&seams.clock),
             stop.clone(),
         ));
@@ -191,7 +200,7 @@ impl Startup {
             readiness: seams.readiness.clone(),
             incarnation,
         }
-        .register(cluster, partitions);
+        .register(&cluster.health, partitions);
         collector
     }
 }

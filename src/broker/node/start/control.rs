@@ -29,7 +29,7 @@ pub(super) struct ControlPlane {
     /// How many moves the balancer plans, while this node is the active controller.
     pub(super) planned_moves: Arc<AtomicU64>,
     pub(super) quorum: Quorum,
-    pub(super) cluster: Cluster,
+    pub(super) cluster: Arc<Cluster>,
     pub(super) directories: Directories,
 }
 
@@ -69,7 +69,7 @@ impl Startup {
         membership::keep(&cluster, &handle, &seams.readiness, stop, runtimes, tasks);
         tasks.spawn(metadata_store::scrub(config, seams, &cluster, &handle));
         membership::caught_up(&handle).await;
-        cluster.await_migration(&handle).await?;
+        cluster.migration.await_finished(&handle).await?;
         if config.is_controller_only() {
             handle.image().check_controller_only(config.node_id)?;
         }
@@ -78,10 +78,11 @@ impl Startup {
         let stored_ms = directories.logs().iter().filter_map(|one| one.log.trusted_time_ms()).max();
         let clock_monitor = metrics::with_local_recorder(&seams.registry, || {
             let (config, clock) = (Arc::clone(config), Arc::clone(clock));
-            ClockMonitor::new(config, clock, cluster.clone(), handle.clone(), stored_ms)
+            ClockMonitor::new(config, clock, Arc::clone(&cluster.clocks), handle.clone(), stored_ms)
         });
         runtimes.spawn(Workload::Control, tasks, clock_monitor.run());
-        let remote = remote::start(config, seams, (&cluster, &handle), rng, tasks).await?;
+        let remote =
+            remote::start(config, seams, (&cluster.controllers, &handle), rng, tasks).await?;
         Ok(ControlPlane { remote, planned_moves, quorum, cluster, directories })
     }
 
@@ -104,7 +105,7 @@ impl Startup {
         let rng = SmallRng::seed_from_u64(self.rng.random());
         let (driver, controller) =
             self.with_metrics(|| driver::driver(quorum.clone(), activate, rng));
-        cluster.serve_controller(controller);
+        cluster.controllers.serve(controller);
         self.runtimes.spawn(Workload::Control, &mut self.deciding, driver.run());
         planned_moves
     }

@@ -52,7 +52,8 @@ impl Startup {
             published: published.clone(),
             partitions: Arc::clone(partitions),
             quorum: quorum.clone(),
-            cluster: cluster.clone(),
+            controllers: cluster.controllers.clone(),
+            peer_calls: Arc::clone(&cluster.share_calls),
         };
         let shares = metrics::with_local_recorder(&seams.registry, || {
             ShareChannel::start(clock.for_timestamps(), budgets.clone(), routes)
@@ -66,7 +67,7 @@ impl Startup {
             partitions: Arc::clone(partitions),
             groups: groups.clone(),
             quorum: quorum.clone(),
-            cluster: cluster.clone(),
+            peer_calls: Arc::clone(&cluster.transaction_calls),
         };
         let transactions = metrics::with_local_recorder(&seams.registry, || {
             TxnChannel::start(config, clock.for_timestamps(), budgets.clone(), leaders)

@@ -53,9 +53,9 @@ impl Startup {
         let first_users = PendingUser::prepare(config, &image, seams).await?;
         let rollback = RollbackCheck::new(directories.all(), &image, config.node_id);
         if !directories.logs().iter().all(|one| one.log.was_clean()) {
-            let (cluster, image) = (cluster.clone(), Arc::clone(&image));
+            let (fencer, image) = (Arc::clone(&cluster.fencer), Arc::clone(&image));
             // If the node registers first, the request has a stale epoch and no effect.
-            tasks.spawn(async move { cluster.fence_predecessor(&image).await });
+            tasks.spawn(async move { fencer.fence_predecessor(&image).await });
         }
         let (updates, incarnation) = (quorum.subscribe(), rng_uuid(rng));
         let partitions = PartitionsConfig {
@@ -65,14 +65,14 @@ impl Startup {
             blocking: seams.log_io.clone(),
             metrics: metrics::with_local_recorder(&seams.registry, ottla_replication::Metrics::new),
             incarnation,
-            opener: membership::opener(cluster),
+            opener: membership::opener(Arc::clone(&cluster.local)),
         };
         let partitions = open_partitions(partitions, &seams.readiness, &image).await?;
         rollback.finish(incarnation, &seams.log_io).await?;
         if let Some(error) = partitions.failure() {
             return Err(LogError::clone(&error).into());
         }
-        if let Some(transport) = cluster.transport() {
+        if let Some(transport) = cluster.local.transport() {
             partitions.set_streams_per_leader(transport.bulk_connections());
         }
 

@@ -62,7 +62,7 @@ struct Startup {
 
 /// The handles that the phases after `logs` use.
 struct Handles {
-    cluster: Cluster,
+    cluster: Arc<Cluster>,
     quorum: Handle,
     partitions: Arc<Partitions>,
     published: Published,
@@ -133,10 +133,11 @@ impl Startup {
         // Other nodes may have registered since the first phase, as when a cluster bootstraps.
         admission::check_authorizer(&self.config, &handles.quorum.image())?;
         for user in logs.first_users {
-            user.create(&handles.published, &handles.cluster.controllers()).await;
+            user.create(&handles.published, &handles.cluster.controllers).await;
         }
         superuser::remove_file(&self.seams).await?;
-        let (published, controllers) = (handles.published.clone(), handles.cluster.controllers());
+        let (published, controllers) =
+            (handles.published.clone(), handles.cluster.controllers.clone());
         startup_topics::create(&self.config, published, controllers, &mut self.tasks).await;
         self.seams.readiness.set(REGISTRATION, Ok(()));
         audit_writer.attach(audit_topic).await;

@@ -55,10 +55,10 @@ impl Startup {
         let Self { config, seams, runtimes, stop, tasks, .. } = self;
         let Handles { cluster, quorum, partitions, published, dynamic } = handles;
         let clean_epoch = directories.logs().iter().map(|one| one.log.clean_broker_epoch()).min();
-        let has_exit_watch = cluster.start_exit_watch(published, tasks).await;
+        let has_exit_watch = cluster.exit_watch.start(published, tasks).await;
         let registration = Registration {
             endpoints,
-            cluster: membership::reached_at(cluster, config),
+            cluster: membership::reached_at(&cluster.local, config),
             directories: directories::working(directories.logs()),
             incarnation,
             has_exit_watch,
@@ -73,7 +73,7 @@ impl Startup {
             published: published.clone(),
             partitions: Arc::clone(partitions),
             quorum: quorum.clone(),
-            controllers: cluster.controllers(),
+            controllers: cluster.controllers.clone(),
             runtimes: runtimes.clone(),
             stuck: watchdog.subscribe(),
             fenced_at: watch::Sender::new(0),
@@ -89,7 +89,7 @@ impl Startup {
             failure = failures.watch() => return Err(failure.into()),
         };
         let (node, partitions) = (config.node_id, || Arc::clone(partitions));
-        let controllers = || cluster.controllers();
+        let controllers = || cluster.controllers.clone();
         tasks.spawn(assignments::run(
             node,
             partitions(),
@@ -107,7 +107,12 @@ impl Startup {
         tasks.spawn(lifecycle.clone().amend_registration(registration.clone()));
         let heartbeat = lifecycle.clone().heartbeat(registration, epoch, stop.clone());
         runtimes.spawn(Workload::Control, tasks, heartbeat);
-        let reporter = LogReporter { node, partitions: partitions(), controllers: controllers() };
+        let reporter = LogReporter {
+            node,
+            partitions: partitions(),
+            controllers: controllers(),
+            delay: Arc::clone(&cluster.log_report_delay),
+        };
         // Partitions that wait only for this node have a leader before clients arrive.
         if let Some(index) = reporter.report().await {
             published.catch_up(quorum, index).await;

@@ -30,7 +30,7 @@ impl Startup {
             clock: Arc::clone(clock),
             published: published.clone(),
             quorum: handles.quorum.clone(),
-            controllers: handles.cluster.controllers(),
+            controllers: handles.cluster.controllers.clone(),
             cluster: handles.cluster.clone(),
             partitions: Arc::clone(&handles.partitions),
             groups,
@@ -58,7 +58,7 @@ impl Startup {
             tasks.spawn(token_expiry::run(
                 tokens.expiry_check_interval,
                 handles.quorum.clone(),
-                handles.cluster.controllers(),
+                handles.cluster.controllers.clone(),
                 Arc::clone(&seams.clock),
             ));
         }

@@ -39,7 +39,7 @@ pub struct Collector {
     pub published: Published,
     pub partitions: Arc<Partitions>,
     pub quorum: Handle,
-    pub cluster: Cluster,
+    pub cluster: Arc<Cluster>,
     pub registry: Registry,
     pub lag: Arc<GroupLag>,
     pub topics: Mutex<TopicSeries>,
@@ -55,7 +55,7 @@ impl Collector {
     pub fn register(self) -> Arc<Self> {
         let collector = Arc::new(self);
         let weak = Arc::downgrade(&collector);
-        collector.cluster.serve_figures(Box::new(move || Some(weak.upgrade()?.summary())));
+        collector.cluster.metrics.serve(Box::new(move || Some(weak.upgrade()?.summary())));
         let weak = Arc::downgrade(&collector);
         collector.registry.on_render(Box::new(move |render| {
             if let Some(collector) = weak.upgrade() {
@@ -121,7 +121,7 @@ impl Collector {
             let Lag { records, bytes, time_ms } = lag;
             LagFigures { node: node.0, records, bytes, time_ms }
         };
-        let transport = self.cluster.transport();
+        let transport = self.cluster.local.transport();
         let traffic = transport.map(Transport::traffic).unwrap_or_default();
         let cpu_seconds = transport.map_or(0.0, Transport::cpu_seconds);
         let is_controller = self.quorum.status().is_leader();
@@ -174,7 +174,7 @@ impl Collector {
             replicas.iter().filter(|replica| replica.is_at_min_isr()).count() as f64,
         );
         self.followers(&replicas, render);
-        slow_followers::render(&replicas, self.cluster.transport(), render);
+        slow_followers::render(&replicas, self.cluster.local.transport(), render);
         self.transactions(&replicas, render);
         damage(&replicas, render);
     }
@@ -352,7 +352,7 @@ impl Collector {
 
     /// What the loss of each zone would cost. A cluster in one zone has no such series.
     fn zone_risks(&self, render: &mut Render) {
-        let Some(zones) = self.cluster.zones().filter(Zones::is_spread) else { return };
+        let Some(zones) = self.cluster.zones.read().filter(Zones::is_spread) else { return };
         for zone in &zones.racks {
             let labels = [("rack", zone.rack.as_deref().unwrap_or_default())];
             render.gauge(
@@ -410,7 +410,7 @@ impl Collector {
             "Brokers that this node, as the controller, declared failed because they were \
          unresponsive.",
             &[],
-            self.cluster.silenced() as f64,
+            self.cluster.fencer.fenced_count() as f64,
         );
         let start = status.log_start_index as f64;
         render.gauge(

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use ottla_cluster::{Cluster, view::Published};
+use ottla_cluster::{can_stop::HealthChecks, view::Published};
 use ottla_core::base::{LeaderEpoch, NodeId, Planted, TopicPartition};
 use ottla_replication::Partitions;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -54,7 +54,7 @@ pub struct Resignations {
     pub node: NodeId,
     pub partitions: Arc<Partitions>,
     pub published: Published,
-    pub cluster: Cluster,
+    pub health: Arc<HealthChecks>,
 }
 
 impl Resignations {
@@ -118,7 +118,7 @@ impl Resignations {
         let peers = led.iter().flat_map(|(_, one)| others(&one.isr)).collect();
         // A slow successor is better than a full leader, but not better than a hung one.
         let deadline = Instant::now() + PROBE_TIMEOUT;
-        let faulty = self.cluster.faulty_replicas(peers, !is_full, deadline).await;
+        let faulty = self.health.faulty_replicas(peers, !is_full, deadline).await;
         let mut count = 0;
         for (id, one) in led {
             let mut successors = others(&one.isr);
@@ -166,7 +166,7 @@ impl Resignations {
             suspects.extend(&failed_before);
             let image = self.published.image();
             suspects.retain(|node| image.broker(*node).is_some_and(|broker| broker.is_active()));
-            let failed = self.cluster.unreachable(suspects, Instant::now() + PROBE_TIMEOUT).await;
+            let failed = self.health.unreachable(suspects, Instant::now() + PROBE_TIMEOUT).await;
             // Two rounds give the controller the time to fence a node that has died.
             let unreachable = &failed & &failed_before;
             failed_before = failed;

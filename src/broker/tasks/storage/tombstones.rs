@@ -9,7 +9,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use ottla_cluster::{
-    Cluster, CompactionQuery, REPLICA_STATES_MAX, ReplicaRequest, ReplicaResponse, view::Published,
+    CompactionQuery, REPLICA_STATES_MAX, ReplicaCalls, ReplicaRequest, ReplicaResponse,
+    view::Published,
 };
 use ottla_core::base::{NodeId, Offset, TopicPartition};
 use ottla_replication::{Partition, Partitions};
@@ -33,7 +34,7 @@ pub(crate) struct Forced {
 /// Shared by the cleaner and the handler of the peers' calls.
 pub struct Tombstones {
     node: NodeId,
-    cluster: Cluster,
+    replica_calls: Arc<ReplicaCalls>,
     published: Published,
     partitions: Arc<Partitions>,
     /// When to request the floor of each held log.
@@ -44,12 +45,12 @@ pub struct Tombstones {
 impl Tombstones {
     pub fn new(
         node: NodeId,
-        cluster: Cluster,
+        replica_calls: Arc<ReplicaCalls>,
         published: Published,
         partitions: Arc<Partitions>,
     ) -> Arc<Self> {
         let (held, forced) = Default::default();
-        Arc::new(Self { node, cluster, published, partitions, held, forced })
+        Arc::new(Self { node, replica_calls, published, partitions, held, forced })
     }
 
     pub(crate) fn held_logs(&self) -> usize {
@@ -156,7 +157,7 @@ impl Tombstones {
 
     async fn query(&self, peer: NodeId, queries: &[CompactionQuery]) -> Vec<Offset> {
         let request = ReplicaRequest::Compacted(queries.to_vec());
-        match self.cluster.call_replica(peer, request, Instant::now() + CALL_TIMEOUT).await {
+        match self.replica_calls.call(peer, request, Instant::now() + CALL_TIMEOUT).await {
             Ok(ReplicaResponse::Compacted(offsets)) => offsets,
             response => {
                 debug!(%peer, ?response, "a peer did not report how far it has compacted");

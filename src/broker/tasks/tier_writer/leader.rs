@@ -176,11 +176,11 @@ fn notify_followers(local: &Local, lost: &Range<Offset>) {
     let (id, image) = (local.partition.id(), local.shared.quorum.image());
     let in_sync = image.partition(id).into_iter().flat_map(|it| it.isr.iter().copied());
     for node in in_sync.filter(|node| *node != local.shared.reporter.node) {
-        let (cluster, request) =
-            (local.shared.cluster.clone(), ReplicaRequest::LostObject(id, lost.clone()));
+        let (replica_calls, request) =
+            (local.shared.replica_calls.clone(), ReplicaRequest::LostObject(id, lost.clone()));
         tokio::spawn(async move {
             let deadline = Instant::now() + NOTIFY_INTERVAL;
-            if let Err(error) = cluster.call_replica(node, request, deadline).await {
+            if let Err(error) = replica_calls.call(node, request, deadline).await {
                 debug!(%error, "cannot notify a follower of a lost object; retrying");
             }
         });

@@ -19,7 +19,7 @@ mod verify;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use ottla_cluster::{Cluster, Controllers, view::Published};
+use ottla_cluster::{Controllers, LogReportDelay, ReplicaCalls, view::Published};
 use ottla_core::{
     base::{Clock, LogLimit, Offset, TopicPartition},
     config::NodeConfig,
@@ -64,7 +64,8 @@ pub struct TierWriter {
     pub published: Published,
     pub quorum: Handle,
     pub controllers: Controllers,
-    pub cluster: Cluster,
+    pub log_report_delay: Arc<LogReportDelay>,
+    pub replica_calls: Arc<ReplicaCalls>,
     pub clock: Arc<dyn Clock>,
     pub statuses: Arc<Statuses>,
     pub registry: Registry,
@@ -77,7 +78,7 @@ pub struct TierWriter {
 struct Shared {
     remote: Remote,
     quorum: Handle,
-    cluster: Cluster,
+    replica_calls: Arc<ReplicaCalls>,
     clock: Arc<dyn Clock>,
     origin: Instant,
     statuses: Arc<Statuses>,
@@ -117,7 +118,7 @@ impl TierWriter {
         let shared = Arc::new(Shared {
             remote: self.remote.clone(),
             quorum: self.quorum.clone(),
-            cluster: self.cluster.clone(),
+            replica_calls: Arc::clone(&self.replica_calls),
             clock: Arc::clone(&self.clock),
             origin: Instant::now(),
             statuses: Arc::clone(&self.statuses),
@@ -134,6 +135,7 @@ impl TierWriter {
                 node: self.node.node_id,
                 partitions: Arc::clone(&self.partitions),
                 controllers: self.controllers.clone(),
+                delay: Arc::clone(&self.log_report_delay),
             },
         });
         let mut tasks = JoinSet::new();

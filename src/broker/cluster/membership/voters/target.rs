@@ -1,6 +1,6 @@
 //! Maintains `ottla.quorum.voters.target`: the leader carries out the steps that `choice` returns.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use ottla_controller::is_drained;
 use ottla_core::{base::NodeId, config::ProcessRoles};
@@ -13,10 +13,10 @@ use tokio::{
 use tracing::{debug, info};
 
 use super::{
+    Members,
     choice::{Candidate, Step, next_step},
     hand_over, progress,
 };
-use crate::Cluster;
 
 const VOTERS_TARGET: &str = "ottla.quorum.voters.target";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,17 +24,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// cause one change, and a node that keeps restarting causes none.
 const DEMOTION_DELAY: Duration = Duration::from_secs(5);
 
-impl Cluster {
+impl Members {
     /// The number of voters to maintain; 0 for none.
-    pub(super) fn voters_target(&self, image: &MetadataImage) -> usize {
+    fn voters_target(&self, image: &MetadataImage) -> usize {
         let dynamic = image.config_value(&ConfigResource::all_brokers(), VOTERS_TARGET);
-        dynamic.and_then(|text| text.trim().parse().ok()).unwrap_or(self.0.config.voters_target)
+        let dynamic = dynamic.and_then(|text| text.trim().parse().ok());
+        dynamic.unwrap_or(self.local.config().voters_target)
     }
 
     /// While this node leads, promotes learners up to the target and spreads the voters over the
     /// racks. It never promotes a node that an operator has removed.
-    pub async fn keep_voters(self, mut stop: watch::Receiver<bool>) {
-        let Some(quorum) = self.quorum() else { return };
+    pub async fn maintain_voters(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
+        let Some(quorum) = self.local.quorum() else { return };
         let mut pending: Option<(Step, Instant)> = None;
         loop {
             tokio::select! {

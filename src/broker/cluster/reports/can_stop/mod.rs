@@ -16,9 +16,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::survey::Reporter;
 pub(crate) use self::survey::UnknownNode;
-pub use self::survey::{FAULTS_MAX, Fault, NodeHealth, ReplicaFault};
+pub use self::survey::{FAULTS_MAX, Fault, HealthChecks, NodeHealth, ReplicaFault};
 
 /// The tag of the field, far above those that Kafka assigns.
 pub const TAG: i32 = ottla_core::protocol::tags::CAN_STOP;

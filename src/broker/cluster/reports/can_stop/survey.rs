@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -22,8 +22,8 @@ use super::{
     decide::{Facts, Response, decide, no_quorum},
 };
 use crate::{
-    Cluster, Description, Replica,
-    leader::AskError,
+    Description, LocalNode, Members, Replica,
+    local_node::AskError,
     partition_message::partition_message,
     wire::{Answer, Ask, Inquire},
 };
@@ -101,31 +101,41 @@ impl ReplicaFault {
 /// Returns `None` once the node has stopped. Must neither block nor hold the cluster.
 type ReportHealth = Box<dyn Fn() -> Option<NodeHealth> + Send + Sync>;
 
-/// The sources of this node's [`NodeHealth`].
-#[derive(Default)]
-pub(crate) struct Reporter {
-    report: OnceLock<ReportHealth>,
+/// Reports this node's [`NodeHealth`], and requests that of its peers.
+pub struct HealthChecks {
+    local: Arc<LocalNode>,
+    members: Arc<Members>,
+    source: OnceLock<ReportHealth>,
     has_damaged_store: AtomicBool,
 }
 
-impl Cluster {
+impl HealthChecks {
+    pub(crate) fn new(local: Arc<LocalNode>, members: Arc<Members>) -> Arc<Self> {
+        Arc::new(Self {
+            local,
+            members,
+            source: OnceLock::new(),
+            has_damaged_store: AtomicBool::new(false),
+        })
+    }
+
     /// Sets the source of this node's health. Only the first one has an effect.
-    pub fn serve_health(&self, report: ReportHealth) {
-        drop(self.0.health.report.set(report));
+    pub fn serve(&self, report: ReportHealth) {
+        drop(self.source.set(report));
     }
 
     /// Records the result of verifying the metadata store while the node runs.
     pub fn set_store_verdict(&self, is_damaged: bool) {
-        self.0.health.has_damaged_store.store(is_damaged, Ordering::Relaxed);
+        self.has_damaged_store.store(is_damaged, Ordering::Relaxed);
     }
 
     /// Takes the partitions' locks, so it must run on the data runtime.
-    pub(crate) fn health_here(&self) -> Answer {
-        let Some(health) = self.0.health.report.get().and_then(|report| report()) else {
+    pub(crate) fn own_health(&self) -> Answer {
+        let Some(health) = self.source.get().and_then(|report| report()) else {
             return Answer::refused("its logs are not open");
         };
-        let has_damaged_store = self.0.health.has_damaged_store.load(Ordering::Relaxed)
-            || self.quorum().is_some_and(|quorum| quorum.integrity().is_rolled_back);
+        let has_damaged_store = self.has_damaged_store.load(Ordering::Relaxed)
+            || self.local.quorum().is_some_and(|quorum| quorum.integrity().is_rolled_back);
         Answer::Health(NodeHealth { has_damaged_store, ..health })
     }
 
@@ -148,12 +158,13 @@ impl Cluster {
         mut nodes: BTreeSet<NodeId>,
         deadline: Instant,
     ) -> BTreeSet<NodeId> {
-        if let Some(transport) = self.transport().filter(|_| !nodes.is_empty()) {
+        if let Some(transport) = self.local.transport().filter(|_| !nodes.is_empty()) {
             for peer in transport.inbound_peers() {
                 nodes.remove(&peer.node_id);
             }
         }
-        let asks = nodes.iter().map(|node| self.ask(*node, Ask::Health(Inquire {}), deadline));
+        let asks =
+            nodes.iter().map(|node| self.local.request(*node, Ask::Health(Inquire {}), deadline));
         let answers = nodes.iter().zip(join_all(asks).await);
         // A node that is connected and does not respond in time is merely busy.
         let failed = answers.filter(|(_, answer)| {
@@ -189,7 +200,7 @@ impl Cluster {
 
     /// Returns `None` unless a majority of the voters confirms the metadata.
     async fn survey_stop(&self, step: Duration) -> Option<Facts> {
-        let quorum = self.quorum()?;
+        let quorum = self.local.quorum()?;
         let committed = timeout(step, quorum.read_index()).await.ok()?.ok()?;
 
         let mut nodes: BTreeSet<_> = quorum.image().nodes().map(|broker| broker.id).collect();
@@ -212,22 +223,22 @@ impl Cluster {
     /// Describes the quorum, after a short wait for the active voters to store `committed`.
     async fn describe_settled(&self, committed: u64, deadline: Instant) -> Option<Description> {
         let is_behind = |one: &Replica| one.is_voter && one.is_active && one.matched < committed;
-        let mut description = self.describe(deadline).await.ok()?;
+        let mut description = self.members.describe(deadline).await.ok()?;
         for _ in 0..VOTER_RETRIES {
             if !description.replicas.iter().any(is_behind) {
                 break;
             }
             sleep(VOTER_PAUSE).await;
-            description = self.describe(deadline).await.ok()?;
+            description = self.members.describe(deadline).await.ok()?;
         }
         Some(description)
     }
 
     async fn probe_health(&self, node: NodeId, deadline: Instant) -> Option<Response> {
-        let answer = if node == self.node_id() {
-            self.health_here()
+        let answer = if node == self.local.node_id() {
+            self.own_health()
         } else {
-            self.ask(node, Ask::Health(Inquire {}), deadline).await.ok()?
+            self.local.request(node, Ask::Health(Inquire {}), deadline).await.ok()?
         };
         Some(match answer {
             Answer::Health(health) => Response::Health(health),

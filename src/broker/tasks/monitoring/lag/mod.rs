@@ -29,8 +29,7 @@ use std::{
 use futures::future::{join, join_all};
 use ottla_channels::share_channel::{ShareChannel, ShareStates};
 use ottla_cluster::{
-    Cluster,
-    reports::log_offsets::{OffsetRanges, Positions, Reported},
+    reports::log_offsets::{OffsetExchange, OffsetRanges, Positions, Reported},
     view::{DynamicConfig, Published},
 };
 use ottla_coordinators::group::{CommittedOffsets, Groups, Request, Response};
@@ -132,7 +131,7 @@ impl GroupLag {
         config: DynamicConfig,
         published: Published,
         partitions: Arc<Partitions>,
-        cluster: &Cluster,
+        exchange: &OffsetExchange,
     ) -> Arc<Self> {
         let timestamps = TimestampReader::new(Arc::clone(&partitions));
         let lag = Arc::new(Self {
@@ -143,7 +142,7 @@ impl GroupLag {
             snapshot: Mutex::default(),
         });
         let (for_offsets, for_timestamps) = (Arc::downgrade(&lag), Arc::downgrade(&lag));
-        cluster.serve_log_offsets(
+        exchange.serve(
             Box::new(move |id| {
                 let lag = for_offsets.upgrade()?;
                 lag.local_offsets(&lag.published.image(), id)
@@ -165,13 +164,13 @@ impl GroupLag {
         self: Arc<Self>,
         groups: Groups,
         shares: ShareChannel,
-        cluster: Cluster,
+        exchange: Arc<OffsetExchange>,
         clock: Arc<dyn Clock>,
         mut stop: watch::Receiver<bool>,
     ) {
         let refresh = async {
             while let Some(snapshot) =
-                self.refresh(&groups, &shares, &cluster, clock.wall_ms()).await
+                self.refresh(&groups, &shares, &exchange, clock.wall_ms()).await
             {
                 *self.snapshot.lock() = Arc::new(snapshot);
                 let wait_ms = REFRESH_MS - clock.wall_ms().rem_euclid(REFRESH_MS) + MARGIN_MS;
@@ -192,7 +191,7 @@ impl GroupLag {
         &self,
         groups: &Groups,
         shares: &ShareChannel,
-        cluster: &Cluster,
+        exchange: &OffsetExchange,
         now_ms: i64,
     ) -> Option<Snapshot> {
         self.timestamps.start_refresh();
@@ -231,7 +230,7 @@ impl GroupLag {
             }
         };
         let (ids, positions) = blocking.run(list).await.ok()?;
-        let reported = self.log_offsets(ids, &positions, &image, cluster).await;
+        let reported = self.log_offsets(ids, &positions, &image, exchange).await;
         let previous = Arc::clone(&self.snapshot.lock());
         let summarize = move || {
             snapshot.with_lag(commits(&shards, &image), &reported, &previous.ages, now_ms, limit)
@@ -245,7 +244,7 @@ impl GroupLag {
         partitions: BTreeSet<TopicPartition>,
         positions: &Positions,
         image: &MetadataImage,
-        cluster: &Cluster,
+        exchange: &OffsetExchange,
     ) -> Reported {
         let (mut local, mut missing) = (OffsetRanges::new(), BTreeSet::new());
         for id in partitions {
@@ -256,7 +255,7 @@ impl GroupLag {
             }
         }
         // Concurrently, so that the request reaches the relay together with those of the other nodes.
-        let relayed = cluster.relayed_log_offsets(&missing, positions, image);
+        let relayed = exchange.request_relayed(&missing, positions, image);
         let (mut found, local) = join(relayed, self.timestamps.read(local, positions, image)).await;
         found.merge(local);
         let mut failed = BTreeSet::new();
@@ -274,7 +273,7 @@ impl GroupLag {
             let deadline = Instant::now() + PEER_TIMEOUT;
             let calls = requests
                 .iter()
-                .map(|(node, ids)| cluster.log_offsets(*node, ids, positions, deadline));
+                .map(|(node, ids)| exchange.request(*node, ids, positions, deadline));
             for (node, response) in requests.keys().zip(join_all(calls).await) {
                 match response {
                     Some(offsets) => found.merge(offsets),

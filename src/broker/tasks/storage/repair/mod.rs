@@ -17,7 +17,7 @@ use std::{
 };
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
-use ottla_cluster::{Cluster, view::Published};
+use ottla_cluster::{ReplicaCalls, view::Published};
 use ottla_core::base::{BrokerEpoch, Clock, NodeId, Offset, TopicPartition};
 use ottla_log::Surveys;
 use ottla_replication::{
@@ -97,7 +97,7 @@ pub struct Repair {
     pub node: NodeId,
     pub partitions: Arc<Partitions>,
     pub published: Published,
-    pub cluster: Cluster,
+    pub replica_calls: Arc<ReplicaCalls>,
     /// The object store, and the keys of its copies.
     pub remote: Option<(Remote, Vec<Key>)>,
     pub statuses: Arc<Statuses>,

@@ -364,7 +364,7 @@ impl Round<'_> {
         let mut calls = Vec::new();
         for &peer in state.replicas.iter().filter(|peer| **peer != self.repair.node) {
             let request = ReplicaRequest::Offer(self.wanted(range.clone()));
-            let call = self.repair.cluster.call_replica(peer, request, deadline);
+            let call = self.repair.replica_calls.call(peer, request, deadline);
             calls.push(async move { (peer, call.await) });
         }
         let mut survey = Survey::default();
@@ -386,7 +386,7 @@ impl Round<'_> {
         range: Range<Offset>,
     ) -> Result<(Vec<Bytes>, Offset), ReplicaCallError> {
         let request = ReplicaRequest::Read(self.wanted(range.clone()));
-        let call = self.repair.cluster.call_replica(peer, request, Instant::now() + READ_TIMEOUT);
+        let call = self.repair.replica_calls.call(peer, request, Instant::now() + READ_TIMEOUT);
         let (mut records, next) = match call.await? {
             ReplicaResponse::Batches { records, next }
                 if range.start < next && next <= range.end =>

@@ -42,7 +42,7 @@ impl From<BlockingStopped> for Rejection {
 pub(super) fn register(shared: &Arc<Shared>) {
     // Weak, because the shared state holds the cluster.
     let weak = Arc::downgrade(shared);
-    shared.repair.cluster.serve_replica_calls(Box::new(move |request| {
+    shared.repair.replica_calls.serve(Box::new(move |request| {
         let shared = weak.upgrade();
         let serve = async move { shared.ok_or(Rejection::Stopping)?.serve(request).await };
         let reject = |why: Rejection| ReplicaResponse::Rejected(why.to_string());

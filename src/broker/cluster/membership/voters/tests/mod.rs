@@ -71,7 +71,7 @@ fn member(node: u32) -> Member {
 
 /// Node 1, which leads alone at first.
 struct Leader {
-    cluster: Cluster,
+    cluster: Arc<Cluster>,
     quorum: Quorum,
     followers: Arc<Followers>,
 }
@@ -98,7 +98,7 @@ impl Leader {
             seed: 1,
         };
         let cluster = Cluster::new(cluster_config, Runtimes::default());
-        cluster.take_part(quorum.handle());
+        cluster.formation.complete(quorum.handle());
         Self { cluster, quorum, followers }
     }
 
@@ -133,7 +133,7 @@ impl Leader {
         let change = VotersChange::Lead.into();
         let asked = Voters { node_id: node, directory_id: None, change };
         let deadline = Instant::now() + Duration::from_secs(60);
-        match self.cluster.change_voters_here(asked, deadline).await {
+        match self.cluster.members.change_voters_here(asked, deadline).await {
             Answer::Refused(refused) => refused.text,
             other => panic!("{other:?}"),
         }
@@ -186,7 +186,7 @@ async fn a_learner_that_never_catches_up_keeps_no_other_from_being_promoted() {
     leader.join(2).await;
     leader.join(3).await;
     let (_stop, stop) = watch::channel(false);
-    tokio::spawn(leader.cluster.clone().keep_voters(stop));
+    tokio::spawn(Arc::clone(&leader.cluster.members).maintain_voters(stop));
     let mut status = leader.quorum.handle().watch_status();
     let promoted = status.wait_for(|status| status.configuration.is_voter(3));
     drop(timeout(Duration::from_secs(60), promoted).await.expect("node 3 is promoted").unwrap());

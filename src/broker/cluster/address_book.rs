@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -9,9 +10,12 @@ use ottla_core::{base::NodeId, config::Address};
 use ottla_metadata::{Broker, CLUSTER_LISTENER, MetadataImage};
 use ottla_quorum::Configuration;
 use ottla_transport::Lane;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 
-use super::Cluster;
+use super::LocalNode;
 
 /// With more members, handshakes between all learners and all voters would slow an election.
 const SMALL_CLUSTER_MAX: usize = 12;
@@ -19,19 +23,31 @@ const SMALL_CLUSTER_MAX: usize = 12;
 /// it must stay below the wait of a bootstrap for members to dial (`formation`).
 const ELECTION_GRACE: Duration = Duration::from_secs(1);
 
-impl Cluster {
-    /// Keeps the book as the configuration and the registrations of brokers have it, until the
-    /// quorum stops.
-    pub async fn keep_book(self) {
-        let (Some(transport), Some(quorum)) = (self.transport(), self.quorum()) else { return };
+/// Keeps the transport's addresses and pinned connections up to date.
+pub struct AddressBook {
+    local: Arc<LocalNode>,
+    /// The last quorum leader whose control connection failed, until it is connected again.
+    unreachable_leader: watch::Sender<Option<NodeId>>,
+}
+
+impl AddressBook {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Arc<Self> {
+        Arc::new(Self { local, unreachable_leader: watch::Sender::new(None) })
+    }
+
+    /// Follows the quorum's configuration and the brokers' registrations, until the quorum stops.
+    pub async fn run(self: Arc<Self>) {
+        let (Some(transport), Some(quorum)) = (self.local.transport(), self.local.quorum()) else {
+            return;
+        };
         let mut status = quorum.watch_status();
         let mut known: Option<(Configuration, BTreeMap<NodeId, Address>)> = None;
         let (mut known_leader, mut grace_ends) = (None, None::<Instant>);
-        let mut unreachable = self.0.unreachable_leader.subscribe();
+        let mut unreachable = self.unreachable_leader.subscribe();
         let mut registered = None;
         let mut places = BTreeMap::new();
         loop {
-            let now = std::sync::Arc::clone(&status.borrow_and_update());
+            let now = Arc::clone(&status.borrow_and_update());
             let image = quorum.image();
             // Every registration has a new epoch.
             if registered.replace(image.last_broker_epoch()) != Some(image.last_broker_epoch()) {
@@ -49,7 +65,7 @@ impl Cluster {
             let leader = if grace.is_some() { known_leader } else { leader };
             if !stays || known_leader != leader {
                 known_leader = leader;
-                let pins = Pins::of(self.node_id(), &now.configuration, leader);
+                let pins = Pins::of(self.local.node_id(), &now.configuration, leader);
                 let members = addresses_of(&now.configuration, &places);
                 transport.set_members(members, |node, lane| pins.contains(node, lane));
                 // A registered node may have replicas without being a member.
@@ -72,9 +88,9 @@ impl Cluster {
 
     /// Records that the control connection to `node` has opened or failed.
     pub(super) fn set_reachable(&self, node: NodeId, is_reachable: bool) {
-        let leader = self.quorum().and_then(|quorum| quorum.status().leader());
+        let leader = self.local.quorum().and_then(|quorum| quorum.status().leader());
         let is_leader = leader.is_some_and(|member| member.node_id == node);
-        self.0.unreachable_leader.send_if_modified(|lost| match is_reachable {
+        self.unreachable_leader.send_if_modified(|lost| match is_reachable {
             true => lost.take_if(|lost| *lost == node).is_some(),
             false => is_leader && lost.replace(node) != Some(node),
         });
@@ -83,7 +99,7 @@ impl Cluster {
 
 /// Where the brokers say that other nodes reach them.
 pub(super) fn places_of(image: &MetadataImage) -> BTreeMap<NodeId, Address> {
-    let place = |broker: &std::sync::Arc<Broker>| {
+    let place = |broker: &Arc<Broker>| {
         let endpoint = broker.endpoint(CLUSTER_LISTENER)?;
         let port = u16::try_from(endpoint.port).ok()?;
         Some((broker.id, Address { host: endpoint.host.clone(), port }))

@@ -2,7 +2,7 @@
 //!
 //! The listed voter with the lowest id coordinates. It surveys the nodes, proposes the voters with
 //! the directory ids that they reported, and commits once every surveyed node is reserved for that
-//! proposal ([`crate::membership::stage`]).
+//! proposal ([`crate::membership::formation::stage`]).
 //!
 //! # Invariants
 //! - Nothing is committed unless every listed voter and every seed is unused, both in the survey

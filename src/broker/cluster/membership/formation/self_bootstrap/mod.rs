@@ -18,18 +18,18 @@ use tracing::{info, warn};
 
 use self::attempt::{Attempt, Survey, Wait, list};
 pub(crate) use self::attempt::{Unused, check_proposal};
-use super::formation::{Blocker, RESPONSE_TIMEOUT, Seed};
+use super::{Blocker, Formation};
 use crate::{
-    Cluster,
+    membership::seeds::{RESPONSE_TIMEOUT, Seed},
     wire::{Answer, Ask, Found, Inquire, Promise, Standing},
 };
 
-impl Cluster {
+impl Formation {
     /// This node's statement that it is unused. `None` until it has found its store empty.
     pub(crate) fn unused(&self) -> Option<Unused> {
-        let voters = self.0.bootstrap_voters.get()?.clone();
-        let is_unused = self.0.used_directory.get().is_none() && self.quorum().is_none();
-        is_unused.then(|| Unused { directory_id: self.member().directory_id, voters })
+        let voters = self.bootstrap_voters.get()?.clone();
+        let is_unused = self.used_directory.get().is_none() && self.local.quorum().is_none();
+        is_unused.then(|| Unused { directory_id: self.local.member().directory_id, voters })
     }
 
     /// Makes one attempt, given the responses of the seeds and of the nodes that connect to this one.
@@ -42,9 +42,10 @@ impl Cluster {
     ) -> Option<Result<Origin, Blocker>> {
         let own = self.unused().filter(|own| !own.voters.is_empty())?;
         let survey = self.survey_voters(&own, seeds, callers).await;
-        let cluster_id = self.0.config.cluster_id.unwrap_or_else(|| ClusterId(self.new_id()));
+        let cluster_id =
+            self.local.config().cluster_id.unwrap_or_else(|| ClusterId(self.local.new_id()));
         let (cause, needs_repair) =
-            match Attempt::start(self.node_id(), &own.voters, cluster_id, &survey) {
+            match Attempt::start(self.local.node_id(), &own.voters, cluster_id, &survey) {
                 Ok(attempt) => match self.run_attempt(attempt).await {
                     Ok(bootstrap) => return Some(Ok(Origin::Bootstrap(bootstrap))),
                     Err(cause) => (cause, false),
@@ -69,7 +70,7 @@ impl Cluster {
     ) -> Survey {
         let report = |standing: &Standing| standing.unused.as_ref()?.read();
         let has_silent_seed = seeds.iter().any(|(_, seed)| matches!(seed, Seed::Silent(_)));
-        let mut reports = vec![(self.node_id(), Some(own.clone()))];
+        let mut reports = vec![(self.local.node_id(), Some(own.clone()))];
         for seed in seeds.iter().map(|(_, seed)| seed).chain(callers) {
             if let Seed::Node(peer, standing) = seed {
                 reports.push((peer.node_id, report(standing)));
@@ -84,7 +85,7 @@ impl Cluster {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let mut requests = Vec::new();
         for &node in own.voters.difference(&found) {
-            let request = self.ask(node, Ask::Inquire(Inquire {}), deadline);
+            let request = self.local.request(node, Ask::Inquire(Inquire {}), deadline);
             requests.push(async move { (node, request.await) });
         }
         for (node, response) in join_all(requests).await {
@@ -97,7 +98,7 @@ impl Cluster {
 
     /// Collects the reservations and names the voters, this node last: it stops polling once named.
     async fn run_attempt(&self, mut attempt: Attempt) -> Result<Bootstrap, String> {
-        let id = self.new_id();
+        let id = self.local.new_id();
         let found = Found::new(id, attempt.proposal());
         let promise = Promise { founding: found.founding.clone(), proposal: Some(found.clone()) };
         let nodes = attempt.pending().clone();
@@ -113,13 +114,13 @@ impl Cluster {
         let mut others: BTreeSet<_> = bootstrap.voters.values().map(|one| one.node_id).collect();
         let (cluster_id, voters) = (bootstrap.cluster_id, list(&others));
         info!(%cluster_id, voters, "all initial voters are unused; bootstrapping the cluster");
-        others.remove(&self.node_id());
+        others.remove(&self.local.node_id());
         for (node, result) in self.request_all(others, &Ask::Found(found)).await {
             if let Err(cause) = result {
                 warn!(%node, cause, "an initial voter did not confirm the bootstrap");
             }
         }
-        self.0.formation.name(id.as_bytes(), bootstrap.clone()).map_err(str::to_owned)?;
+        self.stage.name(id.as_bytes(), bootstrap.clone()).map_err(str::to_owned)?;
         Ok(bootstrap)
     }
 
@@ -130,7 +131,7 @@ impl Cluster {
     ) -> Vec<(NodeId, Result<(), String>)> {
         let mut requests = Vec::new();
         for node in nodes {
-            requests.push(async move { (node, self.ask_to_found(node, request.clone()).await) });
+            requests.push(async move { (node, self.request_step(node, request.clone()).await) });
         }
         join_all(requests).await
     }
@@ -150,7 +151,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::attempt::{Attempt, Survey, Unused, Wait, check_proposal};
-    use crate::membership::stage::{RESERVATION, Stage};
+    use crate::membership::formation::stage::{RESERVATION, Stage};
 
     const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
     const VOTERS: [u32; 3] = [1, 2, 3];

@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::formation::{Seed, diagnose};
+use super::Formation;
 use crate::{
-    Cluster,
+    membership::seeds::{Seed, diagnose},
     reports::diagnosis::Cause,
     wire::{Answer, Ask, Found, Inquire, Promise},
 };
@@ -25,7 +25,7 @@ const FIRST_ELECTION: Duration = Duration::from_secs(10);
 /// The pause between two questions for the first leader.
 const ROUND: Duration = Duration::from_millis(50);
 /// How long a node may take to promise, and to become a voter.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why no cluster was founded. Unless said otherwise nothing was changed anywhere.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -99,27 +99,28 @@ pub struct Founded {
     pub leader: Option<NodeId>,
 }
 
-impl Cluster {
+impl Formation {
     /// Founds a cluster with these first voters.
     ///
     /// # Errors
     /// See [`BootstrapError`].
     pub async fn bootstrap(&self, voters: &BTreeSet<NodeId>) -> Result<Founded, BootstrapError> {
-        if self.0.formation.is_member() {
-            return Err(BootstrapError::Exists { node: self.node_id() });
+        if self.stage.is_member() {
+            return Err(BootstrapError::Exists { node: self.local.node_id() });
         }
         if voters.is_empty() {
             return Err(BootstrapError::NoVoters);
         }
-        let others: Vec<String> =
-            voters.iter().filter(|id| **id != self.node_id()).map(ToString::to_string).collect();
-        if self.transport().is_none() && !others.is_empty() {
+        let others = voters.iter().filter(|id| **id != self.local.node_id());
+        let others: Vec<String> = others.map(ToString::to_string).collect();
+        if self.local.transport().is_none() && !others.is_empty() {
             return Err(BootstrapError::NoCertificate { others: others.join(", ") });
         }
         let members = self.survey(voters).await?;
-        let founding = self.new_id();
-        self.collect_promises(founding, &members).await?;
-        let cluster_id = self.0.config.cluster_id.unwrap_or_else(|| ClusterId(self.new_id()));
+        let founding = self.local.new_id();
+        self.reserve_all(founding, &members).await?;
+        let cluster_id =
+            self.local.config().cluster_id.unwrap_or_else(|| ClusterId(self.local.new_id()));
         let chosen = members.values().filter(|member| voters.contains(&member.node_id));
         let bootstrap = Bootstrap { cluster_id, voters: (1..).zip(chosen.copied()).collect() };
         info!(%cluster_id, voters = ?voters, "bootstrapping the cluster");
@@ -134,8 +135,8 @@ impl Cluster {
         &self,
         voters: &BTreeSet<NodeId>,
     ) -> Result<BTreeMap<NodeId, Member>, BootstrapError> {
-        let mut members = BTreeMap::from([(self.node_id(), self.member())]);
-        let seeds = self.ask_seeds().await;
+        let mut members = BTreeMap::from([(self.local.node_id(), self.local.member())]);
+        let seeds = self.seeds.poll_all().await;
         let mut unreachable = None;
         for (address, seed) in &seeds {
             match seed {
@@ -155,7 +156,7 @@ impl Cluster {
         }
         let diagnosis = diagnose(&seeds);
         if diagnosis.cause() == Some(Cause::DuplicateNodeId) {
-            return Err(BootstrapError::Duplicate { node: self.node_id() });
+            return Err(BootstrapError::Duplicate { node: self.local.node_id() });
         }
         if let Some(&node) = voters.iter().find(|id| !members.contains_key(id)) {
             let silent = diagnosis.explain().unwrap_or_else(|| {
@@ -171,14 +172,14 @@ impl Cluster {
         }
     }
 
-    async fn collect_promises(
+    async fn reserve_all(
         &self,
         founding: Uuid,
         members: &BTreeMap<NodeId, Member>,
     ) -> Result<(), BootstrapError> {
         let promise = Promise { founding: founding.as_bytes().to_vec(), proposal: None };
         let asked = members.keys().map(async |node| {
-            let answer = self.ask_to_found(*node, Ask::Promise(promise.clone())).await;
+            let answer = self.request_step(*node, Ask::Promise(promise.clone())).await;
             answer.map_err(|why| BootstrapError::NotPromised { node: *node, why })
         });
         join_all(asked).await.into_iter().collect()
@@ -192,7 +193,7 @@ impl Cluster {
     ) -> Result<Vec<NodeId>, BootstrapError> {
         let found = Found::new(founding, bootstrap);
         let told = bootstrap.voters.values().map(async |voter| {
-            let answer = self.ask_to_found(voter.node_id, Ask::Found(found.clone())).await;
+            let answer = self.request_step(voter.node_id, Ask::Found(found.clone())).await;
             answer.map_err(|why| {
                 warn!(node = %voter.node_id, why, "an initial voter did not confirm the bootstrap");
                 voter.node_id
@@ -206,13 +207,15 @@ impl Cluster {
         Ok(unconfirmed)
     }
 
-    /// Asks another node, or this one.
-    pub(crate) async fn ask_to_found(&self, node: NodeId, ask: Ask) -> Result<(), String> {
-        let deadline = Instant::now() + PATIENCE;
-        let answer = match (node == self.node_id(), ask) {
-            (true, Ask::Promise(promise)) => return self.promise(promise).await,
+    /// Sends a request of the bootstrap to any node, including this one.
+    pub(super) async fn request_step(&self, node: NodeId, ask: Ask) -> Result<(), String> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        let answer = match (node == self.local.node_id(), ask) {
+            (true, Ask::Promise(promise)) => return self.handle_reservation(promise).await,
             (true, Ask::Found(found)) => self.become_voter(&found, deadline).await,
-            (_, ask) => self.ask(node, ask, deadline).await.map_err(|error| error.to_string())?,
+            (_, ask) => {
+                self.local.request(node, ask, deadline).await.map_err(|error| error.to_string())?
+            }
         };
         match answer {
             Answer::Done(_) => Ok(()),
@@ -226,16 +229,16 @@ impl Cluster {
         let deadline = Instant::now() + FIRST_ELECTION;
         while Instant::now() < deadline {
             for voter in voters {
-                let standing = if *voter == self.node_id() {
-                    self.standing()
+                let leader = if *voter == self.local.node_id() {
+                    self.local.leader_hint()
                 } else {
-                    let until = deadline.min(Instant::now() + PATIENCE);
-                    match self.ask(*voter, Ask::Inquire(Inquire {}), until).await {
-                        Ok(Answer::Standing(standing)) => standing,
+                    let until = deadline.min(Instant::now() + STEP_TIMEOUT);
+                    match self.local.request(*voter, Ask::Inquire(Inquire {}), until).await {
+                        Ok(Answer::Standing(standing)) => standing.leader,
                         _ => continue,
                     }
                 };
-                if let Some(leader) = standing.leader {
+                if let Some(leader) = leader {
                     return Some(NodeId(leader.node_id));
                 }
             }
