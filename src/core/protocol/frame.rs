@@ -127,7 +127,6 @@ impl Decoder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::BufMut as _;
 
     #[tokio::test]
     async fn frames_come_out_as_they_went_in_however_they_arrive() {

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ottla_core::base::Backoff;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -135,7 +136,7 @@ async fn supervise(mut context: Context) {
     let (group, session_timeout) =
         (context.names.group.clone(), first.query.settings.session_timeout);
     let mut membership = Membership::new(client, group, session_timeout, Arc::clone(&clock));
-    let mut backoff = Duration::ZERO;
+    let mut failures: u32 = 0;
     loop {
         let Command { definition, is_stopped, .. } = context.commands.borrow_and_update().clone();
         if is_stopped {
@@ -147,10 +148,11 @@ async fn supervise(mut context: Context) {
         membership.suspend();
         let Err(error) = result else { continue };
         if context.reporter.commits() > commits || started.elapsed() > 2 * MAX_BACKOFF {
-            backoff = Duration::ZERO;
+            failures = 0;
         }
         let least = if error.kind == ErrorKind::Retriable { MIN_BACKOFF } else { LONG_BACKOFF };
-        backoff = (backoff * 2).clamp(least, MAX_BACKOFF);
+        let backoff = Backoff::new(least, MAX_BACKOFF).pause(failures);
+        failures = failures.saturating_add(1);
         tracing::warn!(query = id, %error, ?backoff, "the query failed and restarts from its last commit");
         context.log.fail(&error);
         context.reporter.failed(Failure { timestamp_ms: clock.wall_ms(), error });

@@ -27,6 +27,7 @@ use ottla_connect_api::{
     CHANGED_OFFSETS, Error, Marker, OutputTopics, Phase, Record, Report, Result, SourceOffset,
     Value,
 };
+use ottla_core::base::Backoff;
 
 pub(super) use self::offset::{check_offset, forgotten_holds, has_repairs, is_behind};
 use self::{
@@ -39,7 +40,7 @@ use super::settings::Common;
 pub(super) const TURN: Duration = Duration::from_millis(10);
 /// The stream waits while the spool is larger.
 const MAX_SPOOL_BYTES: usize = if cfg!(test) { 64 << 10 } else { 64 << 20 };
-const FIRST_PAUSE_MS: i64 = 1000;
+const FIRST_PAUSE_MS: u64 = 1000;
 /// The limit of the pause that doubles after each failed or interrupted attempt.
 const MAX_PAUSE_MS: i64 = 3_600_000;
 /// The limit of the pause that doubles after each recent repair.
@@ -667,8 +668,8 @@ impl Attempt {
 
 /// The pause after `count` events in a row.
 fn pause_ms(count: u32, limit_ms: i64) -> i64 {
-    const MAX_DOUBLINGS: u32 = 20;
-    (FIRST_PAUSE_MS << count.saturating_sub(1).min(MAX_DOUBLINGS)).min(limit_ms)
+    let backoff = Backoff::from_millis(FIRST_PAUSE_MS, limit_ms.cast_unsigned());
+    backoff.pause_ms(count.saturating_sub(1)).cast_signed()
 }
 
 fn needs(entries: &Entries) -> impl Iterator<Item = (&String, &Need)> {

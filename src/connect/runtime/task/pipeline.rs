@@ -13,6 +13,7 @@ use ottla_connect_api::{
     headers::exact_field, loss_rule, with_prefix,
 };
 use ottla_connect_transform as transform;
+use ottla_core::base::Backoff;
 use ottla_schema::wire;
 use tokio::time::{Instant, sleep};
 
@@ -474,7 +475,7 @@ fn create<T: ?Sized>(
 #[derive(Debug, Clone, Copy)]
 struct Retry {
     since: Instant,
-    delay: Duration,
+    backoff: Backoff,
 }
 
 /// Waits before the next attempt of a conversion, or fails the record.
@@ -485,15 +486,16 @@ async fn back_off(
     class: &'static str,
     error: Error,
 ) -> Result<(), Failure> {
-    let retry = retry.get_or_insert(Retry { since: Instant::now(), delay: FIRST_RETRY_DELAY });
+    let retry = retry.get_or_insert_with(|| {
+        let longest = run.config.millis("errors.retry.delay.max.ms").max(Duration::from_millis(10));
+        Retry { since: Instant::now(), backoff: Backoff::new(FIRST_RETRY_DELAY, longest) }
+    });
     let limit = u64::try_from(run.config.number("errors.retry.timeout"));
     let left =
         limit.map_or(Duration::MAX, Duration::from_millis).saturating_sub(retry.since.elapsed());
     if matches!(error, Error::Retriable(_)) && !left.is_zero() {
         run.report_retry(&error);
-        let max_delay = run.config.millis("errors.retry.delay.max.ms");
-        let delay = retry.delay.min(max_delay).max(Duration::from_millis(10));
-        retry.delay = delay.saturating_mul(2);
+        let delay = retry.backoff.next_pause();
         if run.unless_interrupted(sleep(delay.min(left))).await.is_some() {
             return Ok(());
         }

@@ -10,6 +10,7 @@ use ottla_connect_api::{
     Config, ConnectorKind, Error, LossChanges, LossStore, OutputTopics, Prepared, RawConfig,
     Report, Result, RunState, TaskContext, TaskId,
 };
+use ottla_core::base::Backoff;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -437,7 +438,8 @@ async fn supervise(
     mut commands: watch::Receiver<Command>,
 ) {
     let task = &spec.id;
-    let (mut is_first, mut is_retry, mut backoff) = (true, false, MIN_BACKOFF);
+    let (mut is_first, mut is_retry) = (true, false);
+    let mut pauses = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     loop {
         let command = *commands.borrow_and_update();
         match command {
@@ -483,14 +485,15 @@ async fn supervise(
             }
             Err(Error::Retriable(error)) => {
                 if started.elapsed() >= STABLE_RUN {
-                    backoff = MIN_BACKOFF;
+                    pauses.reset();
                 }
+                let backoff = pauses.next_pause();
                 tracing::warn!(%task, %error, ?backoff, "restarting the task");
                 reporter.counters.add_error();
                 reporter.counters.retries.increment(1);
                 reporter.status(RunState::Running, Some(error));
                 drop(timeout(backoff, commands.changed()).await);
-                (is_retry, backoff) = (true, (backoff * 2).min(MAX_BACKOFF));
+                is_retry = true;
             }
             Err(Error::Data(error) | Error::Fatal(error)) => {
                 tracing::error!(%task, %error, "the task failed");

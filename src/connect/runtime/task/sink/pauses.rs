@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use ottla_client::Partition;
 use ottla_connect_api::{Error, Origin, SinkOffsets};
+use ottla_core::base::Backoff;
 use tokio::time::Instant;
 
 /// It also lets the scan find a `Begin` in the topic's other partitions.
@@ -49,7 +50,7 @@ struct Cursor {
 #[derive(Debug)]
 struct Pause {
     failure: TopicFailure,
-    backoff: Duration,
+    backoff: Backoff,
     /// `None` during a trial.
     retry_at: Option<Instant>,
     cursors: BTreeMap<Partition, Cursor>,
@@ -129,10 +130,10 @@ impl Pauses {
         now: Instant,
     ) -> SinkOffsets {
         let recent = self.passed.remove(&topic).filter(|(at, _)| now - *at < STABLE_PERIOD);
-        let (backoff, mut cursors) =
+        let (mut backoff, mut cursors) =
             match self.failed.remove(&topic).or(recent.map(|(_, pause)| pause)) {
-                Some(earlier) => ((earlier.backoff * 2).min(MAX_BACKOFF), earlier.cursors),
-                None => (MIN_BACKOFF, BTreeMap::new()),
+                Some(earlier) => (earlier.backoff, earlier.cursors),
+                None => (Backoff::new(MIN_BACKOFF, MAX_BACKOFF), BTreeMap::new()),
             };
         for (partition, offsets) in pending {
             let target = match &failure.at {
@@ -145,8 +146,8 @@ impl Pauses {
                 Cursor { durable: offsets.start, target, scanned, is_skipping: false, ..*cursor };
         }
         let scans = cursors.iter().map(|(partition, it)| (partition.clone(), it.scanned)).collect();
-        self.failed
-            .insert(topic, Pause { failure, backoff, retry_at: Some(now + backoff), cursors });
+        let retry_at = Some(now + backoff.next_pause());
+        self.failed.insert(topic, Pause { failure, backoff, retry_at, cursors });
         scans
     }
 
