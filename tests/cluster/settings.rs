@@ -287,7 +287,7 @@ async fn every_dynamic_key_reaches_the_running_broker_or_partition() {
     let node = TestCluster::standalone(&Machine::default(), &[]).await;
     node.create_topic("events").await;
     let context = node.node.context();
-    let live = || (context.broker_config(), context.partitions.all()[0].config());
+    let live = || (context.broker_config(), context.partitions.all()[0].state().config());
     let initial = live();
 
     let of_topics = TopicConfig::KEYS.iter().map(|name| (Scope::Topic, *name));

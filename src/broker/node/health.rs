@@ -71,7 +71,8 @@ fn faults(node: NodeId, image: &MetadataImage, partitions: &Partitions) -> Vec<R
     let mut faults = Vec::new();
     for id in image.partitions_of(node) {
         let Some(registered) = image.partition(id) else { continue };
-        let Some(replica) = partitions.lookup(id).filter(|replica| !replica.is_offline()) else {
+        let Some(replica) = partitions.lookup(id).filter(|replica| !replica.storage().is_offline())
+        else {
             if partitions.is_full(id) && partitions.is_postponed(id) {
                 faults.push(ReplicaFault::new(id, node, Fault::Full));
             } else if registered.isr.contains(&node) {
@@ -80,7 +81,7 @@ fn faults(node: NodeId, image: &MetadataImage, partitions: &Partitions) -> Vec<R
             continue;
         };
         let log = replica.log();
-        if log.is_damaged() || replica.conflict().is_some() {
+        if log.is_damaged() || replica.state().conflict().is_some() {
             let fault = if partitions.is_repairing(id) { Fault::Repairing } else { Fault::Damaged };
             faults.push(ReplicaFault::new(id, node, fault));
         } else if log.lost_tail().is_some() && registered.isr.contains(&node) {

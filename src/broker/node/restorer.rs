@@ -197,7 +197,8 @@ impl Restorer {
             Progress::Failed(until) => now < *until,
             // A log directory may have failed, or the topic been deleted and restored again.
             Progress::Installed(log) => {
-                let is_same = |it: Arc<Partition>| Arc::ptr_eq(&it.log(), log) && !it.is_offline();
+                let is_same =
+                    |it: Arc<Partition>| Arc::ptr_eq(&it.log(), log) && !it.storage().is_offline();
                 image.is_restoring(*at) && self.partitions.lookup(*at).is_some_and(is_same)
             }
         });

@@ -29,7 +29,7 @@ impl InternalLog {
     }
 
     fn check(&self) -> Result<(), ReadError> {
-        if self.partition.leader_epoch() == Some(self.leader_epoch) {
+        if self.partition.state().leader_epoch() == Some(self.leader_epoch) {
             Ok(())
         } else {
             Err(ReadError::NotLeader)
@@ -62,12 +62,13 @@ impl InternalLog {
 
 impl ShardLog for InternalLog {
     fn max_batch_bytes(&self) -> usize {
-        let config = self.partition.config();
+        let config = self.partition.state().config();
         usize::try_from(config.max_message_bytes.min(config.segment_bytes)).unwrap_or(0)
     }
 
     fn max_change_bytes(&self) -> usize {
-        let segment_bytes = usize::try_from(self.partition.config().segment_bytes).unwrap_or(0);
+        let segment_bytes =
+            usize::try_from(self.partition.state().config().segment_bytes).unwrap_or(0);
         self.max_batch_bytes().max(CHANGE_MAX_BYTES.min(segment_bytes))
     }
 

@@ -61,7 +61,8 @@ pub use manager::{
 pub use metrics::Metrics;
 pub use partition::{
     Acks, AppendError, Appended, Carrier, FetchError, Fetched, Isolation, Lag, Offsets, Partition,
-    PartitionRead, ReadRequest, Records, Source, TxnGuard, TxnProtocol,
+    PartitionRead, ReadRequest, Records, ReplicaState, ReplicaStorage, Source, TxnGuard,
+    TxnProtocol,
 };
 pub use rejections::Destination;
 pub use space::{SPACE_RETRY, with_space};

@@ -105,7 +105,7 @@ impl Partitions {
                 sample.fetched_bytes = traffic.fetched_bytes.load(Relaxed);
                 (sample, traffic.requests.each_ref().map(|count| count.load(Relaxed)))
             });
-            if !replica.is_offline() {
+            if !replica.storage().is_offline() {
                 sample.log_bytes += replica.log().size_bytes();
             }
         }

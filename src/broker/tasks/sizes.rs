@@ -59,7 +59,7 @@ async fn report(
         return;
     };
     let directories = rooms(partitions).await;
-    let led = partitions.all().into_iter().filter(|one| one.leader_epoch().is_some());
+    let led = partitions.all().into_iter().filter(|one| one.state().leader_epoch().is_some());
     let mut led: Vec<_> = led.map(|one| (one.id(), one.log().size_bytes())).collect();
     // A request then names few topics, and the controller reads its table in order.
     led.sort_unstable();

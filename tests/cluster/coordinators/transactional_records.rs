@@ -204,7 +204,7 @@ fn leads(node: &TestNode) -> bool {
     let context = node.node.context();
     let topic = context.image().topic_by_name("t").map(|topic| topic.id);
     let id = topic.map(|topic| TopicPartition { topic, partition: PartitionIndex(0) });
-    id.and_then(|id| context.partitions.lookup(id)?.leader_epoch()).is_some()
+    id.and_then(|id| context.partitions.lookup(id)?.state().leader_epoch()).is_some()
 }
 
 async fn leader(nodes: &[TestNode]) -> usize {

@@ -39,7 +39,7 @@ fn end(node: &TestNode, topic: &str) -> Option<i64> {
     let context = node.node.context();
     let topic = context.image().topic_by_name(topic)?.id;
     let replica = context.partitions.lookup(TopicPartition { topic, partition: ZERO })?;
-    (!replica.is_offline()).then(|| replica.log().log_end_offset().0)
+    (!replica.storage().is_offline()).then(|| replica.log().log_end_offset().0)
 }
 
 /// The topics whose replicas of this node lie in its second directory.

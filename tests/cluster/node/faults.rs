@@ -224,7 +224,8 @@ async fn a_disk_that_cannot_be_read_takes_its_directory_offline() {
     // After a restart no batch positions are cached, so the lookup fails.
     let served = TestCluster::standalone(&machine, SETTINGS).await;
     let replicas = served.node.context().partitions.all();
-    let leads = || replicas.iter().all(|replica| replica.leader_epoch().is_some()).then_some(());
+    let leads =
+        || replicas.iter().all(|replica| replica.state().leader_epoch().is_some()).then_some(());
     eventually("the node leads", leads).await;
     drop(replicas);
     machine.first().inject(fault(SimOperation::Read, "", EIO));

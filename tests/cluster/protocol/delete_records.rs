@@ -54,7 +54,7 @@ async fn three(cluster: &TestCluster) -> Vec<(TestNode, Machine)> {
     nodes[0].0.client().create_topic(&topic, false).await.unwrap();
     let records = (0..10).map(|_| record("k", Some(vec![0]), 1_000));
     assert!(nodes[0].0.produce("t", records).await.iter().all(Result::is_ok));
-    nodes.sort_by_key(|(node, _)| replica(node).unwrap().leader_epoch().is_none());
+    nodes.sort_by_key(|(node, _)| replica(node).unwrap().state().leader_epoch().is_none());
     nodes
 }
 

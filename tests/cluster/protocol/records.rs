@@ -118,7 +118,7 @@ async fn retention_and_lookups_use_the_records_timestamps_not_the_headers() {
     let topic = context.image().topic_by_name("t").unwrap().id;
     let id = TopicPartition { topic, partition: PartitionIndex(0) };
     let replica = context.partitions.lookup(id).unwrap();
-    assert_eq!(replica.apply_retention(newest_ms + HOUR_MS).unwrap(), 0);
+    assert_eq!(replica.apply_retention(newest_ms + HOUR_MS, true).unwrap(), 0);
     assert_eq!(node.consume("t").await.len(), 3);
     assert_eq!(lookup(&node, "t", now_ms - 60_000).await, (1, newest_ms));
     node.stop().await;

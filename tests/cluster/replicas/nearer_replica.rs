@@ -174,7 +174,8 @@ async fn a_consumer_reads_in_its_rack_and_from_the_leader_when_that_replica_is_l
         errno: 5,
     });
     write(&client, RECORDS / 2..RECORDS).await;
-    eventually("the replica is offline", || replica(node).is_offline().then_some(())).await;
+    eventually("the replica is offline", || replica(node).storage().is_offline().then_some(()))
+        .await;
     reader.read_up_to(RECORDS).await;
     let expected: Vec<String> = (0..RECORDS).map(|number| number.to_string()).collect();
     assert_eq!(reader.found, expected);

@@ -215,7 +215,7 @@ async fn records_are_deleted_on_all_replicas_of_an_idle_topic() {
         eventually(what, have)
     };
     // All was told by then that was to be told.
-    all("all is committed", Partition::known_high_watermark, Offset(10)).await;
+    all("all is committed", |replica| replica.state().known_high_watermark(), Offset(10)).await;
     delete_before(&client, leader, Offset(4)).await;
     let begin = all("all begin later", |replica| replica.log().log_start_offset(), Offset(4));
     // Not only when something else is to be told.

@@ -15,10 +15,11 @@ async fn start_at(node: &TestNode, now_ms: i64) -> Offset {
     let context = node.node.context();
     let topic = context.image().topic_by_name("t").unwrap().id;
     let id = TopicPartition { topic, partition: PartitionIndex(0) };
-    let has_committed =
-        || context.partitions.lookup(id).filter(|it| it.high_watermark() == Some(Offset(1)));
+    let has_committed = || {
+        context.partitions.lookup(id).filter(|it| it.state().high_watermark() == Some(Offset(1)))
+    };
     let replica = eventually("the leader has committed the record", has_committed).await;
-    replica.apply_retention(now_ms).unwrap();
+    replica.apply_retention(now_ms, true).unwrap();
     replica.log().log_start_offset()
 }
 

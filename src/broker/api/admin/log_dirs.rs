@@ -209,8 +209,8 @@ fn held(
     for partition in replicas {
         let log = partition.log();
         // A replica misses what is committed.
-        let lag = partition.known_high_watermark().since(log.log_end_offset()).max(0);
-        let led = (with_lags && partition.leader_epoch().is_some()).then_some(partition);
+        let lag = partition.state().known_high_watermark().since(log.log_end_offset()).max(0);
+        let led = (with_lags && partition.state().leader_epoch().is_some()).then_some(partition);
         let one = Held { is_future: false, offset_lag: lag, led, log };
         held.entry(one.log.directory()).or_default().push(one);
     }

@@ -91,7 +91,7 @@ impl Reporter<'_> {
     }
 
     fn partition(&mut self, tiering: &Tiering, replica: &Partition) -> Option<PartitionReport> {
-        let leads = replica.leader_epoch().is_some();
+        let leads = replica.state().leader_epoch().is_some();
         if self.is_health && !leads {
             return None;
         }

@@ -79,7 +79,7 @@ fn check(
     if topic.is_reserved(context) {
         return Err(ResponseError::InvalidTopicException.into());
     }
-    let policy = partition.config().cleanup_policy;
+    let policy = partition.state().config().cleanup_policy;
     // Differs from Kafka: a service's state topic keeps its records under any cleanup policy.
     let holds_state = context.image().belongs_to_service(Resource::topic(&topic.name));
     if holds_state || policy.compact && !policy.delete {

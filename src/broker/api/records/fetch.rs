@@ -291,7 +291,10 @@ impl Checker<'_> {
         (*access)?;
         let replica = context.readable_partition(topic, entry.index, source).map_err(|e| e.code)?;
         let believed = LeaderEpoch(entry.position.current_leader_epoch).max(LeaderEpoch::NONE);
-        replica.check_leader_epoch(believed, source).map_err(|e| WireError::from(&e).code)?;
+        replica
+            .state()
+            .check_leader_epoch(believed, source)
+            .map_err(|e| WireError::from(&e).code)?;
         let diverging = divergence(&replica, &entry.position)?;
         let (mut nearer, mut needs_check) = (None, false);
         if source == Source::AnyReplica && self.has_nearer_follower(&replica) {
@@ -313,7 +316,7 @@ impl Checker<'_> {
         let has_near = image.partition(replica.id()).is_some_and(|partition| {
             partition.replicas.iter().any(|node| *node != own && is_near(*node))
         });
-        has_near && replica.leader_epoch().is_some()
+        has_near && replica.state().leader_epoch().is_some()
     }
 
     /// The response for a partition that failed.
@@ -349,7 +352,7 @@ fn divergence(
     let (last_epoch, from) =
         (LeaderEpoch(position.last_fetched_epoch), Offset(position.fetch_offset));
     // Differs from Kafka: a follower skips the check, because it may only be lagging.
-    if last_epoch <= LeaderEpoch::NONE || partition.leader_epoch().is_none() {
+    if last_epoch <= LeaderEpoch::NONE || partition.state().leader_epoch().is_none() {
         return Ok(None);
     }
     let log = partition.log();

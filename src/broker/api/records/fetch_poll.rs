@@ -342,7 +342,7 @@ impl<'a> Poll<'a> {
             let request = ReadRequest {
                 // A diverging client's offset can be beyond the log's end.
                 from: match target.diverging {
-                    Some(_) => target.replica.known_high_watermark(),
+                    Some(_) => target.replica.state().known_high_watermark(),
                     None => Offset(position.fetch_offset),
                 },
                 max_bytes: if wants_records { position.max_bytes.max(0).unsigned_abs() } else { 0 },

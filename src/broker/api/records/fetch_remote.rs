@@ -75,7 +75,7 @@ impl RemoteReads {
         mut request: ReadRequest,
         empty: PartitionRead,
     ) -> Outcome {
-        let reader = replica.tier_reader();
+        let reader = replica.storage().tier_reader();
         let wait = || reader.map_or(NO_STORE_WAIT, TierReader::fetch_wait);
         self.deadline.get_or_insert_with(|| Instant::now() + wait());
         let previous = self.take(visit);

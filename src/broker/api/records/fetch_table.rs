@@ -300,7 +300,7 @@ impl Entry {
         if self.is_watched
             && let Some(replica) = self.replica.upgrade()
         {
-            replica.unwatch(watch);
+            replica.state().unwatch(watch);
         }
     }
 }

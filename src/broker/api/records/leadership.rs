@@ -47,7 +47,9 @@ impl Context {
     ) -> impl Iterator<Item = TopicPartition> {
         let ids =
             indexes.map(move |index| TopicPartition { topic, partition: PartitionIndex(index) });
-        ids.filter(|id| self.partitions.lookup(*id).is_some_and(|one| one.leader_epoch().is_none()))
+        ids.filter(|id| {
+            self.partitions.lookup(*id).is_some_and(|one| one.state().leader_epoch().is_none())
+        })
     }
 
     /// Whether this node has said that it stops.

@@ -151,7 +151,7 @@ async fn list_offset(
 ) -> Result<Lookup, WireError> {
     let partition = context.leader_partition(topic, PartitionIndex(asked.partition_index))?;
     let believed = LeaderEpoch(asked.current_leader_epoch);
-    let epoch = partition.check_leader_epoch(believed, Source::Leader);
+    let epoch = partition.state().check_leader_epoch(believed, Source::Leader);
     let epoch = epoch.map_err(|error| WireError::from(&error))?;
     let end = || partition.visible_end(isolation).map_err(|error| WireError::from(&error));
     let log = partition.log();
@@ -178,7 +178,7 @@ async fn list_offset(
         }
         _ => return Err(ResponseError::UnsupportedVersion.into()),
     };
-    Ok(match partition.tier_reader().filter(|_| is_remote) {
+    Ok(match partition.storage().tier_reader().filter(|_| is_remote) {
         Some(reader) => {
             let timeout_ms = reader.config().list_offsets_timeout_ms.min(i32::MAX.into());
             Lookup::Remote(lookup, Duration::from_millis(timeout_ms.unsigned_abs()))
@@ -202,7 +202,11 @@ async fn upload_position(
     timestamp_ms: i64,
     isolation: Isolation,
 ) -> Result<Found, WireError> {
-    let end = partition.uploaded_end(incarnation).await.map_err(|error| WireError::from(&error))?;
+    let end = partition
+        .storage()
+        .uploaded_end(incarnation)
+        .await
+        .map_err(|error| WireError::from(&error))?;
     if timestamp_ms == special::LATEST_TIERED {
         return Ok(end.map_or(NOTHING, |end| at(&partition, end.plus(-1))));
     }
@@ -253,6 +257,7 @@ pub(crate) async fn offset_for_leader_epoch(
                 .and_then(|partition| {
                     let believed = LeaderEpoch(asked.current_leader_epoch);
                     partition
+                        .state()
                         .check_leader_epoch(believed, Source::Leader)
                         .map_err(|error| WireError::from(&error))?;
                     Ok(partition.log().offset_for_leader_epoch(LeaderEpoch(asked.leader_epoch)))

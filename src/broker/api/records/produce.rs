@@ -78,7 +78,7 @@ impl Targets {
             for data in &data.partition_data {
                 let id = TopicPartition { topic: topic.id, partition: PartitionIndex(data.index) };
                 let mut replica = context.partitions.lookup(id);
-                if replica.take_if(|replica| replica.leader_epoch().is_none()).is_some() {
+                if replica.take_if(|replica| replica.state().leader_epoch().is_none()).is_some() {
                     followed.push(id);
                 }
                 led.push(replica);
@@ -153,7 +153,7 @@ async fn append(
                 let retriable = ResponseError::NotEnoughReplicas;
                 mirrors::check_writable(&image, topic.id, partition, retriable)?;
                 check_storage_limit(context, &image, &topic.name)?;
-                let config = config.get_or_insert_with(|| replica.config());
+                let config = config.get_or_insert_with(|| replica.state().config());
                 let mut copy = match schema_rules {
                     Some(_) => SchemaCopy::reserve(context),
                     None => SchemaCopy::default(),

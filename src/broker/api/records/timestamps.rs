@@ -31,8 +31,9 @@ pub(crate) async fn first_at_or_after(
     for _ in 0..ATTEMPTS_MAX {
         let local_start = evicted_below(partition);
         while from < local_start.min(end) {
-            let batch =
-                partition.evicted_batch_for_timestamp(timestamp_ms, from..local_start.min(end));
+            let batch = partition
+                .storage()
+                .evicted_batch_for_timestamp(timestamp_ms, from..local_start.min(end));
             let Some(batch) = batch.await.map_err(|error| WireError::from(&error))? else { break };
             from = batch.last_offset().plus(1);
             let first = on_read_threads(partition, move |partition| {
@@ -59,8 +60,9 @@ pub(crate) async fn newest(
 ) -> Result<Option<TimestampOffset>, WireError> {
     // Records that are evicted meanwhile are found in the store, which is searched second.
     let local = on_read_threads(partition, move |partition| newest_local(partition, end)).await?;
-    let batches =
-        partition.newest_evicted_batches(local.map_or(i64::MIN, |it| it.timestamp_ms), end);
+    let batches = partition
+        .storage()
+        .newest_evicted_batches(local.map_or(i64::MIN, |it| it.timestamp_ms), end);
     let batches = batches.await.map_err(|error| WireError::from(&error))?;
     if batches.is_empty() {
         return Ok(local);
@@ -101,7 +103,7 @@ fn first_local(
 ) -> Result<Option<TimestampOffset>, WireError> {
     let mut from = partition.log().log_start_offset();
     while from < end {
-        let batch = partition.with_log(|log| log.batch_for_timestamp(timestamp_ms, from));
+        let batch = partition.storage().with_log(|log| log.batch_for_timestamp(timestamp_ms, from));
         let Some(batch) = batch.map_err(|error| WireError::from(&error))? else { break };
         let first = first_in(&read(&batch.slice)?, from, timestamp_ms);
         if first.is_some() {
@@ -116,10 +118,10 @@ fn first_local(
 /// [`newest`] among the local records. Blocks.
 fn newest_local(partition: &Partition, end: Offset) -> Result<Option<TimestampOffset>, WireError> {
     let from = partition.log().log_start_offset();
-    let batches = partition.with_log(|log| log.newest_batches(from, end));
+    let batches = partition.storage().with_log(|log| log.newest_batches(from, end));
     let mut newest: Option<TimestampOffset> = None;
     for offset in batches.map_err(|error| WireError::from(&error))? {
-        let slice = match partition.with_log(|log| log.read(offset, end, 0, true)) {
+        let slice = match partition.storage().with_log(|log| log.read(offset, end, 0, true)) {
             Ok(Some(slice)) => slice,
             Ok(None) => continue,
             // The log start offset rose meanwhile. Clients retry after this error.

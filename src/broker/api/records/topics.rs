@@ -89,8 +89,8 @@ impl Context {
         }
         let id = TopicPartition { topic: topic.id, partition };
         match self.partitions.lookup(id) {
-            Some(partition) if partition.leader_epoch().is_some() => Ok(partition),
-            Some(partition) if partition.is_offline() => {
+            Some(partition) if partition.state().leader_epoch().is_some() => Ok(partition),
+            Some(partition) if partition.storage().is_offline() => {
                 Err(ResponseError::KafkaStorageError.into())
             }
             Some(_) => Err(ResponseError::NotLeaderOrFollower.into()),
@@ -115,7 +115,7 @@ impl Context {
         source: Source,
     ) -> Result<Arc<Partition>, WireError> {
         let id = TopicPartition { topic: topic.id, partition };
-        match self.partitions.lookup(id).filter(|replica| !replica.is_offline()) {
+        match self.partitions.lookup(id).filter(|replica| !replica.storage().is_offline()) {
             Some(replica) if source == Source::AnyReplica => Ok(replica),
             _ => self.leader_partition(topic, partition),
         }

@@ -61,7 +61,7 @@ async fn append(context: &Context, at: TopicPartition, batch: Bytes) -> Result<(
         (Validator::new(context, PRODUCE_VERSION), SchemaCopy::default());
     let produce_config = validator.produce_config(&image, overrides);
     // A node has just set the timestamps. A bound below the latency or the clock skew would fail every retry.
-    let mut config = TopicConfig::clone(&replica.config());
+    let mut config = TopicConfig::clone(&replica.state().config());
     config.message_timestamp_before_max_ms = i64::MAX;
     config.message_timestamp_after_max_ms = i64::MAX;
     let batch = validator.validate(Some(batch), &config, &produce_config, &mut copy).await?;

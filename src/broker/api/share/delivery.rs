@@ -382,7 +382,9 @@ fn has_moved(error: Option<&StateError>) -> bool {
 
 /// Waits until the image names another leader for those partitions that this node no longer leads.
 async fn hear_of_moves(context: &Context, mut moved: Vec<TopicPartition>) {
-    moved.retain(|id| context.partitions.lookup(*id).is_none_or(|it| it.leader_epoch().is_none()));
+    moved.retain(|id| {
+        context.partitions.lookup(*id).is_none_or(|it| it.state().leader_epoch().is_none())
+    });
     if !moved.is_empty() {
         let topic = |id: &TopicPartition| context.topic_ref(true, id.topic.0, &StrBytes::default());
         let moved: Vec<_> = moved.iter().map(|id| (topic(id), id.partition)).collect();

@@ -119,7 +119,7 @@ pub(super) async fn download(
     partition: &Arc<Partition>,
     first: &Letter,
 ) -> Option<Result<PartitionRead, FetchError>> {
-    let from = Some(Offset(first.offset)).filter(|from| partition.is_evicted(*from))?;
+    let from = Some(Offset(first.offset)).filter(|from| partition.storage().is_evicted(*from))?;
     Some(Arc::clone(partition).fetch_remote(request(from), true).await)
 }
 

@@ -85,7 +85,7 @@ impl ShareChannel {
     ) -> Result<(), StateError> {
         let routes = &self.0.routes;
         let partition = routes.replica(key.topic_partition())?;
-        partition.leader_epoch().ok_or(ResponseError::NotLeaderOrFollower)?;
+        partition.state().leader_epoch().ok_or(ResponseError::NotLeaderOrFollower)?;
         let settings = GroupSettings::new(Arc::clone(&routes.node));
         let image = routes.published.image();
         let (config, group) = (settings.share(&image), settings.share_group(&image, &key.group));

@@ -75,7 +75,7 @@ async fn prune(
     let partition = routes.partitions.lookup(TopicPartition { topic, partition: shard })?;
     let io = Arc::clone(partition.io());
     let delete = move || -> Result<Offset, FetchError> {
-        if partition.leader_epoch() != Some(leader_epoch) {
+        if partition.state().leader_epoch() != Some(leader_epoch) {
             return Err(FetchError::NotLeader);
         }
         let start = partition.log().log_start_offset();

@@ -352,7 +352,7 @@ impl Driver {
         let is_sequential = inner.runs[1].as_ref().is_some_and(|run| run.end() == from);
         let bytes = if is_sequential { self.read_bytes } else { READ_MIN_BYTES };
         let (replica, isolation) = (Arc::clone(&self.queue.replica), inner.config.isolation);
-        inner.is_downloading = replica.is_evicted(Offset(from));
+        inner.is_downloading = replica.storage().is_evicted(Offset(from));
         if inner.is_downloading {
             inner.wake_all(|wait| wait == Wait::Read);
         }

@@ -384,7 +384,7 @@ impl ShareLeader {
         config: Config,
         owner: Owner,
     ) -> Result<Arc<Queue>, StateError> {
-        let epoch = replica.leader_epoch().ok_or(ResponseError::NotLeaderOrFollower)?;
+        let epoch = replica.state().leader_epoch().ok_or(ResponseError::NotLeaderOrFollower)?;
         let queue = Queue::new(key, Arc::clone(replica), epoch, config);
         let group = queues.entry(Arc::clone(&queue.key.group)).or_default();
         group.insert(replica.id(), Arc::clone(&queue));

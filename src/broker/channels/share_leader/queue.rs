@@ -225,7 +225,8 @@ impl Queue {
 
     /// Whether the queue belongs to the current leadership of `replica`.
     pub(super) fn serves(&self, replica: &Arc<Partition>) -> bool {
-        Arc::ptr_eq(&self.replica, replica) && replica.leader_epoch() == Some(self.leader_epoch)
+        Arc::ptr_eq(&self.replica, replica)
+            && replica.state().leader_epoch() == Some(self.leader_epoch)
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -58,9 +58,10 @@ pub(super) async fn node(context: &Context, metrics: &Registry) -> (NodeSample, 
         is_committed_truncated,
         ..NodeSample::default()
     };
-    for replica in context.partitions.all().iter().filter(|replica| !replica.is_offline()) {
+    for replica in context.partitions.all().iter().filter(|replica| !replica.storage().is_offline())
+    {
         sample.log_bytes += replica.log().size_bytes();
-        if replica.leader_epoch().is_some() {
+        if replica.state().leader_epoch().is_some() {
             let lag = replica.lags().iter().map(|(_, lag)| lag.records).max().unwrap_or(0);
             sample.replica_lag_records = sample.replica_lag_records.max(lag);
             let partition = image.partition(replica.id());
@@ -113,7 +114,7 @@ pub(super) fn readable_offsets(
         return relayed.get(&id).map(|offsets| offsets.start.0..offsets.end.0);
     }
     let replica = context.partitions.lookup(id)?;
-    Some(replica.log().log_start_offset().0..replica.known_high_watermark().0)
+    Some(replica.log().log_start_offset().0..replica.state().known_high_watermark().0)
 }
 
 pub(super) fn cluster(context: &Context) -> ClusterCounts {

@@ -8,7 +8,6 @@ use ottla_log::Log;
 use ottla_metadata::{LogReport, ReportedEpoch};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tracing::info;
 
 use crate::{Partition, Partitions};
 
@@ -72,7 +71,7 @@ impl Partitions {
     }
 
     pub fn is_repairing(&self, id: TopicPartition) -> bool {
-        self.lookup(id).is_some_and(|partition| partition.is_repairing())
+        self.lookup(id).is_some_and(|partition| partition.state().is_repairing())
     }
 
     /// Whether any log is known to have lost records from its end.
@@ -100,22 +99,6 @@ impl Partitions {
         for id in ids {
             self.reports.set(self.reports.resigning(cause), *id, false);
         }
-    }
-}
-
-impl Partition {
-    /// A replica that is in the ISR again has every committed record.
-    pub(crate) fn forget_lost_tail(&self) {
-        let log = self.log();
-        if log.lost_tail().is_none() {
-            return;
-        }
-        self.io().background.spawn(move || {
-            // A failure takes the directory offline, which logs it.
-            if log.lost_tail().is_some() && log.clear_lost_tail().is_ok() {
-                info!(log = log.name(), "a replica that had lost its tail is in sync again");
-            }
-        });
     }
 }
 

@@ -319,7 +319,7 @@ impl Partitions {
             let known = self.all().into_iter().filter_map(|partition| {
                 let log = partition.log();
                 (directory.stores(&log) || moving.contains(&partition.id()))
-                    .then(|| (log.name().to_owned(), partition.known_high_watermark()))
+                    .then(|| (log.name().to_owned(), partition.state().known_high_watermark()))
             });
             known.collect::<BTreeMap<String, Offset>>()
         };

@@ -190,7 +190,7 @@ impl Partitions {
             self.moves.choose(topic, index, &to.location());
             return Err(MoveError::NoReplica);
         };
-        if partition.is_offline() {
+        if partition.storage().is_offline() {
             return Err(self.offline_directory());
         }
         // Evaluated again after the abort below, because the former move may complete first.
@@ -364,7 +364,7 @@ impl Partitions {
         let now_ms = self.config.clock.wall_ms();
         let swap = move |partition: &Partition| {
             let source = partition.log();
-            let publish = |log: &Arc<Log>| partition.replace_log(log);
+            let publish = |log: &Arc<Log>| partition.storage().replace_log(log);
             ottla_log::swap((&source, &from), (&future, &to), now_ms, publish).map(drop)
         };
         match one.partition.exchange(swap).await? {

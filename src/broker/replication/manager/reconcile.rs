@@ -372,7 +372,7 @@ impl Partitions {
                 self.postponed.lock().remove(&id);
                 let partition = Partition::new(id, topic, log, high_watermark, config, shared);
                 if is_only {
-                    partition.handle_missing_disk();
+                    partition.state().handle_missing_disk();
                 }
                 self.online.insert(partition);
             }
@@ -402,7 +402,7 @@ impl Partitions {
         let retains_less = log_config.retains_less_than(&partition.log().config());
         partition.log().set_config(log_config);
         if retains_less {
-            partition.request_retention(true);
+            partition.storage().request_retention(true);
         }
         let node = self.config.node.node_id;
         // An image without this process's registration describes an earlier incarnation, whose
@@ -439,7 +439,7 @@ impl Partitions {
             is_restoring,
         });
         if is_in_sync {
-            partition.forget_lost_tail();
+            partition.storage().forget_lost_tail();
         }
         partition.assign_with(assignment, mirror, config);
         self.reports.set_leaderless(id, is_leaderless);

@@ -93,7 +93,7 @@ impl Partitions {
     pub fn lost(&self, image: &MetadataImage) -> Vec<Lost> {
         let node = self.config.node.node_id;
         let gone = self.offline_ids().into_iter().map(|id| (id, None));
-        let failed = self.all().into_iter().filter(|one| one.is_offline());
+        let failed = self.all().into_iter().filter(|one| one.storage().is_offline());
         let lost = gone.chain(failed.map(|one| (one.id(), Some(one))));
         let lost = lost.filter(|(id, _)| {
             image.partition(*id).is_some_and(|known| {
@@ -191,7 +191,8 @@ impl Partitions {
     pub(crate) fn make_way(&self, image: &MetadataImage, ids: &[TopicPartition]) {
         let node = self.config.node.node_id;
         for id in ids {
-            let Some(partition) = self.lookup(*id).filter(|partition| partition.is_offline())
+            let Some(partition) =
+                self.lookup(*id).filter(|partition| partition.storage().is_offline())
             else {
                 continue;
             };

@@ -5,20 +5,12 @@
 //! has caught up.
 
 use super::{Partition, role::Role};
-use crate::{streams::Downstream, subscription::Session, wire::ArrivalsReply};
+use crate::wire::ArrivalsReply;
 
 impl Partition {
-    /// Called between the response to a subscription and its first push.
-    pub(super) fn send_arrivals(&self, stream: &Downstream, session: Session) {
-        let arrivals = self.log().arrivals();
-        if !arrivals.is_empty() {
-            stream.send_history(ArrivalsReply(session, arrivals).encode());
-        }
-    }
-
     pub(crate) fn handle_arrivals(&self, reply: ArrivalsReply) {
         let ArrivalsReply(session, arrivals) = reply;
-        let inner = self.inner.lock();
+        let inner = self.state.lock();
         if let Role::Following(following) = &inner.role
             && following.core.session() == Some(session)
             && following.core.is_following()

@@ -8,8 +8,8 @@ use ottla_log::LogError;
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time};
 
-use super::{FetchError, Inner, Partition, role::Role};
-use crate::{follower::LogStartCheckpoint, io::DirectoryIo, subscription::Session};
+use super::{FetchError, Inner, Partition, ReplicaStorage, role::Role};
+use crate::{follower::LogStartCheckpoint, io::DirectoryIo, leader::Leader, subscription::Session};
 
 /// The pause before a follower retries a checkpoint that failed without failing its directory.
 const RETRY: time::Duration = time::Duration::from_millis(100);
@@ -22,6 +22,24 @@ impl WaitingDeletions {
     /// Fails all of them, because this node no longer leads.
     pub(super) fn fail(&mut self) {
         self.0.clear();
+    }
+
+    fn push(&mut self, offset: Offset, reply: oneshot::Sender<()>) {
+        // Requests that timed out would otherwise stay while a replica does not respond.
+        self.0.retain(|(_, reply)| !reply.is_closed());
+        self.0.push((offset, reply));
+    }
+
+    /// Responds to those whose offset the low watermark has reached.
+    pub(super) fn complete(&mut self, leader: &Leader, storage: &ReplicaStorage) {
+        if self.0.is_empty() {
+            return;
+        }
+        let low_watermark = leader.low_watermark(&*storage.log());
+        for (_, reply) in self.0.extract_if(.., |(offset, _)| *offset <= low_watermark) {
+            // The request may have timed out.
+            let _ = reply.send(());
+        }
     }
 }
 
@@ -37,7 +55,7 @@ struct Queue {
 }
 
 #[derive(Debug)]
-enum Waiter {
+pub(super) enum Waiter {
     Follower(LogStartCheckpoint),
     /// The leader of a mirror or of a tiered log, which retries on its own.
     Leader(oneshot::Sender<Result<(), LogError>>),
@@ -67,13 +85,13 @@ impl Partition {
         check: impl FnOnce(&Inner) -> Result<(Offset, Offset), FetchError>,
     ) -> Result<Offset, FetchError> {
         let _deleting = self.deleting.lock();
-        // `inner` is released before the deletion, which waits for the disk.
-        let (to, high_watermark) = check(&self.inner.lock())?;
-        let start = self.with_log(|log| log.delete_records(to, high_watermark));
+        // `state` is released before the deletion, which waits for the disk.
+        let (to, high_watermark) = check(&self.state.lock())?;
+        let start = self.storage.with_log(|log| log.delete_records(to, high_watermark));
         // It removes the active segment too, if all of its records are deleted.
-        self.request_retention(false);
+        self.storage.request_retention(false);
         let start = start?;
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         if let Role::Leading(leading) = &mut inner.role {
             // Before the caller waits for the low watermark, so that no follower joins the ISR
             // without the deletion after it was acknowledged.
@@ -81,12 +99,6 @@ impl Partition {
         }
         self.lead_on(&mut inner);
         Ok(start)
-    }
-
-    /// Has retention applied to this replica within a second, rather than at the next periodic check.
-    /// Records expire by time only with `by_time`.
-    pub(crate) fn request_retention(&self, by_time: bool) {
-        *self.io().retention_requests.lock().entry(self.id).or_default() |= by_time;
     }
 
     /// Makes the log start offsets of `partitions` durable on this node. Returns a result for each,
@@ -106,33 +118,20 @@ impl Partition {
 
     /// The lowest log start offset among the live replicas, if this node leads.
     pub fn low_watermark(&self) -> Option<Offset> {
-        self.inner.lock().role.leader().map(|leader| leader.low_watermark(&*self.log()))
+        self.state.lock().role.leader().map(|leader| leader.low_watermark(&*self.log()))
     }
 
     /// Completes when the low watermark reaches `offset`, a result of [`Self::delete_records`]. The
     /// channel closes if this node stops leading first.
     pub fn low_watermark_reaches(self: &Arc<Self>, offset: Offset) -> oneshot::Receiver<()> {
         let (reply, reached) = oneshot::channel();
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         if inner.role.leader().is_some() {
-            // Requests that timed out would otherwise stay while a replica does not respond.
-            inner.deletions.0.retain(|(_, reply)| !reply.is_closed());
-            inner.deletions.0.push((offset, reply));
+            inner.deletions.push(offset, reply);
             // The low watermark may have reached the offset already.
             self.lead_on(&mut inner);
         }
         reached
-    }
-
-    pub(super) fn complete_deletions(&self, inner: &mut Inner) {
-        let Some(leader) = inner.role.leader().filter(|_| !inner.deletions.0.is_empty()) else {
-            return;
-        };
-        let low_watermark = leader.low_watermark(&*self.log());
-        for (_, reply) in inner.deletions.0.extract_if(.., |(offset, _)| *offset <= low_watermark) {
-            // The request may have timed out.
-            let _ = reply.send(());
-        }
     }
 
     /// A follower reports the log start offset that it has stored.
@@ -142,15 +141,10 @@ impl Partition {
         session: Session,
         offset: Offset,
     ) {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         let Role::Leading(leading) = &mut inner.role else { return };
         leading.core.handle_log_start_report(node, session, offset);
         self.lead_on(&mut inner);
-    }
-
-    /// Writes the checkpoint that the follower's core requested, in the background.
-    pub(super) fn checkpoint_for_follower(self: &Arc<Self>, checkpoint: LogStartCheckpoint) {
-        self.queue_checkpoint(Waiter::Follower(checkpoint));
     }
 
     /// Makes the log start offset durable on this node. The channel closes if the node stops first.
@@ -162,7 +156,8 @@ impl Partition {
         stored
     }
 
-    fn queue_checkpoint(self: &Arc<Self>, waiter: Waiter) {
+    /// Writes a checkpoint of the log start offset in the background.
+    pub(super) fn queue_checkpoint(self: &Arc<Self>, waiter: Waiter) {
         let io = self.io();
         let mut queue = io.start_checkpoints.0.lock();
         queue.waiting.push((Arc::clone(self), waiter));
@@ -172,7 +167,7 @@ impl Partition {
     }
 
     fn handle_checkpointed(self: &Arc<Self>, checkpoint: LogStartCheckpoint) {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         if let Role::Following(following) = &mut inner.role {
             following.core.handle_checkpointed(checkpoint);
         }
@@ -205,7 +200,7 @@ async fn write_checkpoints(io: Arc<DirectoryIo>) {
                 (Waiter::Follower(checkpoint), Ok(())) => partition.handle_checkpointed(checkpoint),
                 // The replica is deleted or offline, so its leader stops waiting for it.
                 (_, Err(LogError::Closed(_))) => {}
-                (_, Err(_)) if partition.is_offline() => {}
+                (_, Err(_)) if partition.storage.is_offline() => {}
                 (waiter, Err(_)) => failed.push((partition, waiter)),
             }
         }

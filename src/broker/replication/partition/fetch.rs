@@ -10,9 +10,9 @@ use ottla_limits::stall::RecordReader;
 use ottla_log::{
     AbortedTxn, CachedRead, CachedSlice, FileSlice, LogError, ReadLimits, ResponseSlice,
 };
-use ottla_tiering::tier_reader::RemoteBatches;
+use ottla_tiering::tier_reader::{ReadError, RemoteBatches, RemoteRead};
 
-use super::{Inner, Partition, role::Role};
+use super::{Inner, Partition, ReplicaStorage, role::Role};
 use crate::{
     io::DirectoryIo,
     leader::FollowerStatus,
@@ -98,7 +98,7 @@ pub struct Offsets {
 }
 
 impl Offsets {
-    pub(super) const fn visible_end(&self, isolation: Isolation) -> Offset {
+    const fn visible_end(&self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::ReadUncommitted => self.high_watermark,
             Isolation::ReadCommitted => self.last_stable_offset,
@@ -123,7 +123,7 @@ pub struct PartitionRead {
 }
 
 impl PartitionRead {
-    pub(super) fn without_records(offsets: Offsets, request: ReadRequest) -> Self {
+    fn without_records(offsets: Offsets, request: ReadRequest) -> Self {
         let is_at_end = request.from >= offsets.visible_end(request.isolation);
         // Without `at_least_one`, a batch may have been too large.
         let is_cut = !is_at_end && !request.at_least_one;
@@ -175,7 +175,17 @@ enum Batches {
 }
 
 impl Records {
-    pub(super) const fn remote(batches: RemoteBatches, io: Arc<DirectoryIo>) -> Self {
+    fn local(
+        storage: &ReplicaStorage,
+        slice: ResponseSlice,
+        copy: Option<CachedBatches>,
+        trusts_page_cache: bool,
+    ) -> Self {
+        let batches = Batches::Local { slice, copy, trusts_page_cache };
+        Self { batches, io: Arc::clone(storage.io()) }
+    }
+
+    const fn remote(batches: RemoteBatches, io: Arc<DirectoryIo>) -> Self {
         Self { batches: Batches::Remote(batches), io }
     }
 
@@ -231,8 +241,8 @@ impl Partition {
     /// The end of what this replica knows to be committed and decided, whether it leads or not.
     #[must_use]
     pub fn stable_end(&self) -> Offset {
-        let inner = self.inner.lock();
-        self.last_stable_offset(&inner, inner.high_watermark)
+        let inner = self.state.lock();
+        inner.last_stable_offset(&self.storage, inner.high_watermark)
     }
 
     /// Waits until the role from the latest metadata has started. An append or a truncation may
@@ -242,7 +252,7 @@ impl Partition {
         // before the check, so no change is missed.
         let wait = FetchWait::missing(i64::MAX);
         let _guard = self.wait(Arc::clone(&wait));
-        while self.inner.lock().next_role.is_some() {
+        while self.state.lock().next_role.is_some() {
             wait.ready().await;
         }
     }
@@ -252,23 +262,25 @@ impl Partition {
     /// # Errors
     /// Where this node does not lead, or not for long enough to know.
     pub fn visible_end(&self, isolation: Isolation) -> Result<Offset, FetchError> {
-        let inner = self.inner.lock();
+        let inner = self.state.lock();
         let leader = inner.role.leader().ok_or(FetchError::NotLeader)?;
         let high_watermark =
             leader.settled_high_watermark().ok_or(FetchError::OffsetNotAvailable)?;
         Ok(match isolation {
             Isolation::ReadUncommitted => high_watermark,
-            Isolation::ReadCommitted => self.last_stable_offset(&inner, high_watermark),
+            Isolation::ReadCommitted => inner.last_stable_offset(&self.storage, high_watermark),
         })
     }
 
     /// The end of what a consumer may see, unless this node does not lead in `epoch`.
     pub fn end_in_epoch(&self, epoch: LeaderEpoch, isolation: Isolation) -> Option<Offset> {
-        let inner = self.inner.lock();
+        let inner = self.state.lock();
         let leader = inner.role.leader().filter(|leader| leader.leader_epoch() == epoch)?;
         Some(match isolation {
             Isolation::ReadUncommitted => leader.high_watermark(),
-            Isolation::ReadCommitted => self.last_stable_offset(&inner, leader.high_watermark()),
+            Isolation::ReadCommitted => {
+                inner.last_stable_offset(&self.storage, leader.high_watermark())
+            }
         })
     }
 
@@ -279,7 +291,7 @@ impl Partition {
         if is_near(self.shared.node) {
             return None;
         }
-        let inner = self.inner.lock();
+        let inner = self.state.lock();
         let leader = inner.role.leader()?;
         let isr = &leader.registration().isr;
         let serves = |follower: &FollowerStatus| {
@@ -287,31 +299,6 @@ impl Partition {
         };
         let mut near = leader.followers().filter(|follower| is_near(follower.node));
         near.find(serves).map(|follower| follower.node)
-    }
-
-    /// Needs the lock, because the log forgets ended transactions when the high watermark rises.
-    pub(super) fn last_stable_offset(&self, _locked: &Inner, high_watermark: Offset) -> Offset {
-        let unstable = self.log.load().first_unstable_offset(high_watermark);
-        unstable.map_or(high_watermark, |first| first.min(high_watermark))
-    }
-
-    /// Checks the leader epoch that a client believes in (KIP-320).
-    ///
-    /// # Errors
-    /// Where it is not the one in which this node leads, or serves.
-    pub fn check_leader_epoch(
-        &self,
-        believed: LeaderEpoch,
-        source: Source,
-    ) -> Result<LeaderEpoch, FetchError> {
-        let (current, _) = self.inner.lock().readable(source)?;
-        if believed == LeaderEpoch::NONE || believed == current {
-            Ok(current)
-        } else if believed < current {
-            Err(FetchError::FencedLeaderEpoch)
-        } else {
-            Err(FetchError::UnknownLeaderEpoch)
-        }
     }
 
     /// Finds committed records from `from` on: at most `max_bytes` of them, or with `at_least_one`
@@ -329,16 +316,16 @@ impl Partition {
     ) -> Result<Fetched, FetchError> {
         // The lock covers only the offsets, because the read below may wait for the disk.
         let (high_watermark, last_stable_offset) = {
-            let inner = self.inner.lock();
+            let inner = self.state.lock();
             let (_, high_watermark) = inner.readable(source)?;
-            (high_watermark, self.last_stable_offset(&inner, high_watermark))
+            (high_watermark, inner.last_stable_offset(&self.storage, high_watermark))
         };
         let upper = match isolation {
             Isolation::ReadUncommitted => high_watermark,
             Isolation::ReadCommitted => last_stable_offset,
         };
         let log_start_offset = self.log().log_start_offset();
-        let (records, aborted) = self.with_log(|log| match isolation {
+        let (records, aborted) = self.storage.with_log(|log| match isolation {
             Isolation::ReadUncommitted => {
                 Ok((log.read_records(from, upper, max_bytes, at_least_one)?, Vec::new()))
             }
@@ -369,7 +356,7 @@ impl Partition {
             is_cut,
         } = self.fetch(from, max_bytes, at_least_one, isolation, source)?;
         let offsets = Offsets { high_watermark, last_stable_offset, log_start_offset };
-        let records = records.map(|slice| self.records(slice.into(), None, true));
+        let records = records.map(|slice| Records::local(&self.storage, slice.into(), None, true));
         let read = PartitionRead::without_records(offsets, request);
         Ok(PartitionRead { records, aborted, is_cut, ..read })
     }
@@ -382,8 +369,8 @@ impl Partition {
         watch: Option<Watch<'_>>,
     ) -> Result<PartitionRead, FetchError> {
         let ReadRequest { from, max_bytes, at_least_one, isolation, source } = request;
-        let mut inner = self.inner.lock();
-        let state = self.fetch_state(&inner);
+        let mut inner = self.state.lock();
+        let state = inner.fetch_state(&self.storage);
         // The recorded state is not updated while no fetch waits. It is refreshed before the watch
         // is added, so that an old change does not end the new watch.
         inner.fetches.handle_state(state);
@@ -397,18 +384,19 @@ impl Partition {
         }
         let offsets = Offsets {
             high_watermark,
-            last_stable_offset: self.last_stable_offset(&inner, high_watermark),
+            last_stable_offset: inner.last_stable_offset(&self.storage, high_watermark),
             log_start_offset: state.log_start_offset,
         };
         // If damage holds the LSO back, an empty response would pass for the end of the partition.
         if (offsets.visible_end(isolation)..high_watermark).contains(&from) {
-            self.log.load().check_producers_known()?;
+            self.storage.borrow_log().check_producers_known()?;
         }
         let mut read = PartitionRead::without_records(offsets, request);
         let limits =
             ReadLimits { upper_bound: offsets.visible_end(isolation), max_bytes, at_least_one };
         let needs_aborted = isolation == Isolation::ReadCommitted;
-        let found = match self.with_log(|log| log.read_cached(from, limits, needs_aborted)) {
+        let found = match self.storage.with_log(|log| log.read_cached(from, limits, needs_aborted))
+        {
             Err(error) if error.evicted().is_some() => {
                 return Ok(PartitionRead { is_remote: !read.is_at_end, ..read });
             }
@@ -438,7 +426,8 @@ impl Partition {
                     None if is_fresh => slice.pin_if_open(),
                     None => None,
                 };
-                read.records = slice.map(|slice| self.records(slice, copy, is_fresh));
+                read.records =
+                    slice.map(|slice| Records::local(&self.storage, slice, copy, is_fresh));
                 read.is_cut = is_cut;
                 read.needs_disk = read.records.is_none();
             }
@@ -446,63 +435,78 @@ impl Partition {
         Ok(read)
     }
 
-    fn records(
-        &self,
-        slice: ResponseSlice,
-        copy: Option<CachedBatches>,
-        trusts_page_cache: bool,
-    ) -> Records {
-        Records {
-            batches: Batches::Local { slice, copy, trusts_page_cache },
-            io: Arc::clone(self.io()),
-        }
-    }
-
-    /// The leader epoch in which this replica serves consumers, and its offsets.
-    pub(super) fn readable_offsets(
-        &self,
-        source: Source,
-    ) -> Result<(LeaderEpoch, Offsets), FetchError> {
-        let inner = self.inner.lock();
-        let (epoch, high_watermark) = inner.readable(source)?;
-        let last_stable_offset = self.last_stable_offset(&inner, high_watermark);
-        let log_start_offset = self.log.load().log_start_offset();
-        Ok((epoch, Offsets { high_watermark, last_stable_offset, log_start_offset }))
-    }
-
-    /// Ends a watch that [`Self::fetch_cached`] registered, if it has not ended yet.
-    pub fn unwatch(&self, watch: Watch<'_>) {
-        self.inner.lock().fetches.remove(watch.wait, Some(watch.slot));
-    }
-
     /// Notifies `wait` of every commit and change until the guard is dropped.
     pub fn wait(self: &Arc<Self>, wait: Arc<FetchWait>) -> WaitGuard {
-        let mut inner = self.inner.lock();
-        let state = self.fetch_state(&inner);
+        let mut inner = self.state.lock();
+        let state = inner.fetch_state(&self.storage);
         inner.fetches.handle_state(state);
         inner.fetches.add(Arc::clone(&wait), None);
         WaitGuard { partition: Arc::clone(self), wait }
     }
 
-    /// Wakes the fetches if the log start offset moved, or a follower gained or lost its leader.
-    pub(super) fn notify_fetches(&self, inner: &mut Inner) {
-        if !inner.fetches.is_empty() {
-            let state = self.fetch_state(inner);
-            inner.fetches.handle_state(state);
+    /// [`Self::fetch_blocking`] for an evicted offset. It does not wait if the records are cached.
+    /// Without `may_download`, it returns none unless they are.
+    pub async fn fetch_remote(
+        self: Arc<Self>,
+        request: ReadRequest,
+        may_download: bool,
+    ) -> Result<PartitionRead, FetchError> {
+        let ReadRequest { from, max_bytes, at_least_one, isolation, source } = request;
+        let (epoch, offsets) = self.state.lock().readable_offsets(&self.storage, source)?;
+        let Some(replica) =
+            self.storage.evicted().filter(|replica| replica.evicted.contains(&from))
+        else {
+            return self.fetch_local(request).await;
+        };
+        let upper_bound = offsets.visible_end(isolation);
+        let limits = ReadLimits { upper_bound, max_bytes, at_least_one };
+        let needs_aborted = isolation == Isolation::ReadCommitted;
+        let read = RemoteRead { from, limits, needs_aborted, may_download };
+        let outcome = self.storage.required_reader()?.read(&replica, read).await;
+
+        // A new role may have truncated the log, and retention may have deleted the records.
+        let (current_epoch, offsets) = self.state.lock().readable_offsets(&self.storage, source)?;
+        if current_epoch != epoch {
+            return Err(FetchError::NotLeader);
         }
+        if from < offsets.log_start_offset {
+            let (start, end) = (offsets.log_start_offset, self.log().log_end_offset());
+            return Err(LogError::OffsetOutOfRange { offset: from, start, end }.into());
+        }
+        let read =
+            PartitionRead { is_remote: true, ..PartitionRead::without_records(offsets, request) };
+        let mut batches = match outcome {
+            Ok(batches) => batches,
+            Err(ReadError::NotCached) => return Ok(read),
+            Err(error) => return Err(self.storage.remote_error(error)),
+        };
+        if batches.len_bytes() > 0 {
+            let is_cut = batches.end_offset < offsets.visible_end(isolation);
+            let aborted = std::mem::take(&mut batches.aborted);
+            let records = Some(Records::remote(batches, Arc::clone(self.io())));
+            return Ok(PartitionRead { records, aborted, is_cut, ..read });
+        }
+        if batches.end_offset < replica.evicted.end {
+            return Ok(read);
+        }
+        // Compaction had left no record in the rest of the evicted range.
+        let local = self.fetch_local(ReadRequest { from: replica.evicted.end, ..request }).await?;
+        Ok(PartitionRead { is_at_end: read.is_at_end, is_remote: true, ..local })
     }
 
-    fn fetch_state(&self, inner: &Inner) -> FetchState {
-        FetchState {
-            leader_epoch: inner.readable(Source::AnyReplica).ok().map(|(epoch, _)| epoch),
-            log_start_offset: self.log.load().log_start_offset(),
-        }
+    async fn fetch_local(
+        self: Arc<Self>,
+        request: ReadRequest,
+    ) -> Result<PartitionRead, FetchError> {
+        let io = Arc::clone(self.io());
+        let read = io.read.run(move || self.fetch_blocking(request)).await;
+        read.map_err(|_| FetchError::NotLeader)?
     }
 }
 
 impl Inner {
     /// The leader epoch in which this replica serves consumers, and its high watermark.
-    fn readable(&self, source: Source) -> Result<(LeaderEpoch, Offset), FetchError> {
+    pub(super) fn readable(&self, source: Source) -> Result<(LeaderEpoch, Offset), FetchError> {
         match (&self.role, source) {
             (Role::Leading(leading), _) => {
                 Ok((leading.core.leader_epoch(), leading.core.high_watermark()))
@@ -513,6 +517,43 @@ impl Inner {
                 Ok((following.core.leader_epoch(), self.high_watermark))
             }
             _ => Err(FetchError::NotLeader),
+        }
+    }
+
+    /// Needs the lock, because the log forgets ended transactions when the high watermark rises.
+    pub(super) fn last_stable_offset(
+        &self,
+        storage: &ReplicaStorage,
+        high_watermark: Offset,
+    ) -> Offset {
+        let unstable = storage.borrow_log().first_unstable_offset(high_watermark);
+        unstable.map_or(high_watermark, |first| first.min(high_watermark))
+    }
+
+    /// The leader epoch in which this replica serves consumers, and its offsets.
+    fn readable_offsets(
+        &self,
+        storage: &ReplicaStorage,
+        source: Source,
+    ) -> Result<(LeaderEpoch, Offsets), FetchError> {
+        let (epoch, high_watermark) = self.readable(source)?;
+        let last_stable_offset = self.last_stable_offset(storage, high_watermark);
+        let log_start_offset = storage.borrow_log().log_start_offset();
+        Ok((epoch, Offsets { high_watermark, last_stable_offset, log_start_offset }))
+    }
+
+    /// Wakes the fetches if the log start offset moved, or a follower gained or lost its leader.
+    pub(super) fn notify_fetches(&mut self, storage: &ReplicaStorage) {
+        if !self.fetches.is_empty() {
+            let state = self.fetch_state(storage);
+            self.fetches.handle_state(state);
+        }
+    }
+
+    fn fetch_state(&self, storage: &ReplicaStorage) -> FetchState {
+        FetchState {
+            leader_epoch: self.readable(Source::AnyReplica).ok().map(|(epoch, _)| epoch),
+            log_start_offset: storage.borrow_log().log_start_offset(),
         }
     }
 }
@@ -526,6 +567,6 @@ pub struct WaitGuard {
 
 impl Drop for WaitGuard {
     fn drop(&mut self) {
-        self.partition.inner.lock().fetches.remove(&self.wait, None);
+        self.partition.state.lock().fetches.remove(&self.wait, None);
     }
 }

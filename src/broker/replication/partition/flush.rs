@@ -1,9 +1,13 @@
 //! Flushes a partition according to `flush.messages` and `flush.ms`. All waiting writes share a flush.
+//!
+//! Invariant: a [`Flusher`] has at most one flush in flight and one timer. A follower's core requests
+//! its own flushes besides.
 
 use std::{sync::Arc, time::Duration};
 
+use ottla_core::config::TopicConfig;
 use ottla_log::{Log, LogError};
-use tokio::time::Instant;
+use tokio::{task::AbortHandle, time::Instant};
 
 use super::{AppendError, Inner, Partition, role::Role};
 use crate::SPACE_RETRY;
@@ -18,6 +22,10 @@ pub(crate) struct FlushRequest {
 }
 
 impl FlushRequest {
+    pub(super) fn new(partition: &Arc<Partition>, follower_number: Option<u64>) -> Self {
+        Self { partition: Arc::clone(partition), follower_number, requested: Instant::now() }
+    }
+
     pub(crate) fn log(&self) -> Arc<Log> {
         self.partition.log()
     }
@@ -59,73 +67,81 @@ impl FlushRequest {
     }
 }
 
-impl Partition {
+/// Starts a replica's flushes. The partition that its methods take receives the outcome.
+#[derive(Debug, Default)]
+pub(super) struct Flusher {
+    is_flushing: bool,
+    /// The task that starts a flush after `flush.ms`.
+    timer: Option<AbortHandle>,
+}
+
+impl Flusher {
     /// After appends as the leader: starts a flush, or the timer for one.
-    pub(super) fn flush_if_due(self: &Arc<Self>, inner: &mut Inner) {
-        let unflushed = self.log().log_end_offset().since(inner.flushed);
+    pub(super) fn flush_if_due(
+        &mut self,
+        partition: &Arc<Partition>,
+        unflushed: i64,
+        config: &TopicConfig,
+    ) {
         if unflushed <= 0 {
             return;
         }
-        if unflushed < inner.config.flush_messages {
-            self.start_flush_timer(inner);
+        if unflushed < config.flush_messages {
+            self.start_timer(partition, config);
         } else {
-            self.start_flush(inner);
+            self.start(partition);
         }
     }
 
     /// After appends as a follower, whose core requests the flushes for `flush.messages`.
-    pub(super) fn flush_in_time(self: &Arc<Self>, inner: &mut Inner) {
-        let unflushed = self.log().log_end_offset().since(inner.flushed);
-        if (1..inner.config.flush_messages).contains(&unflushed) {
-            self.start_flush_timer(inner);
+    pub(super) fn flush_in_time(
+        &mut self,
+        partition: &Arc<Partition>,
+        unflushed: i64,
+        config: &TopicConfig,
+    ) {
+        if (1..config.flush_messages).contains(&unflushed) {
+            self.start_timer(partition, config);
         }
     }
 
     /// Schedules a flush after `flush.ms`.
-    fn start_flush_timer(self: &Arc<Self>, inner: &mut Inner) {
-        let flush_ms = u64::try_from(inner.config.flush_ms).unwrap_or(0);
-        if inner.config.flush_ms == i64::MAX || inner.flush_timer.is_some() {
+    fn start_timer(&mut self, partition: &Arc<Partition>, config: &TopicConfig) {
+        let flush_ms = u64::try_from(config.flush_ms).unwrap_or(0);
+        if config.flush_ms == i64::MAX || self.timer.is_some() {
             return;
         }
         // `flush.ms` can be long, and the timer must not keep a deleted replica alive.
-        let partition = Arc::downgrade(self);
+        let partition = Arc::downgrade(partition);
         let timer = tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(flush_ms)).await;
             if let Some(partition) = partition.upgrade() {
-                let mut inner = partition.inner.lock();
-                inner.flush_timer = None;
-                partition.start_flush(&mut inner);
+                let mut inner = partition.state.lock();
+                inner.flusher.timer = None;
+                inner.flusher.start(&partition);
             }
         });
-        inner.flush_timer = Some(timer.abort_handle());
+        self.timer = Some(timer.abort_handle());
     }
 
-    /// Flushes immediately, because the unflushed records may be older than the new `flush.ms`.
-    pub(super) fn handle_flush_ms_changed(self: &Arc<Self>, inner: &mut Inner) {
-        if let Some(timer) = inner.flush_timer.take() {
+    pub(super) fn cancel_timer(&mut self) {
+        if let Some(timer) = self.timer.take() {
             timer.abort();
-        }
-        if self.log().log_end_offset() > inner.flushed {
-            self.start_flush(inner);
         }
     }
 
     /// Starts a flush unless one is in flight.
-    fn start_flush(self: &Arc<Self>, inner: &mut Inner) {
-        if !std::mem::replace(&mut inner.flushing, true) {
-            self.request_flush(None);
+    pub(super) fn start(&mut self, partition: &Arc<Partition>) {
+        if !std::mem::replace(&mut self.is_flushing, true) {
+            FlushRequest::new(partition, None).schedule();
         }
     }
+}
 
-    pub(super) fn request_flush(self: &Arc<Self>, follower_number: Option<u64>) {
-        let partition = Arc::clone(self);
-        let requested = Instant::now();
-        FlushRequest { partition, follower_number, requested }.schedule();
-    }
-
+impl Partition {
     fn handle_flushed(self: &Arc<Self>, outcome: Result<(), LogError>) {
-        let mut inner = self.inner.lock();
-        inner.flushing = false;
+        let inner = &mut *self.state.lock();
+        inner.flusher.is_flushing = false;
         if let Err(error) = outcome {
             // The directory is offline and has logged why. The outcome of the writes is unknown.
             return inner.writes.fail(&AppendError::Log(error.into()));
@@ -133,16 +149,16 @@ impl Partition {
         let log = self.log();
         // Read from the log, which may have been truncated or replaced since the request.
         inner.flushed = log.flushed_offset();
-        self.count_flushed(&mut inner);
+        self.count_flushed(inner);
         let unflushed = log.log_end_offset().since(inner.flushed);
         // Appends during this flush could not start their own. A follower's core requests its next
         // flush itself.
         if matches!(inner.role, Role::Leading(_)) && unflushed >= inner.config.flush_messages.max(1)
         {
-            self.start_flush(&mut inner);
+            inner.flusher.start(self);
         } else if unflushed > 0 {
             // The timer may have expired while this flush was in flight.
-            self.start_flush_timer(&mut inner);
+            inner.flusher.start_timer(self, &inner.config);
         }
     }
 
@@ -164,10 +180,10 @@ impl Partition {
     }
 
     fn handle_follower_flushed(self: &Arc<Self>, number: u64, outcome: &Result<(), LogError>) {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         if outcome.is_err() {
             // The directory is offline and has logged why, or the log was deleted.
-            return self.give_up(&mut inner);
+            return inner.give_up();
         }
         // Read from the log, which may have been truncated during the flush.
         let flushed = self.log().flushed_offset();

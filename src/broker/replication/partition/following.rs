@@ -9,7 +9,10 @@ use ottla_transport::StreamClass;
 use parking_lot::MutexGuard;
 use tracing::{error, info, warn};
 
-use super::{Assignment, Inner, Partition, rebuild, role::Role, standing::Conflict};
+use super::{
+    Assignment, FlushRequest, Inner, Partition, ReplicaStorage, Shared, deletion::Waiter, rebuild,
+    role::Role, standing::Conflict,
+};
 use crate::{
     Bug,
     follower::{self, Action, Follower, FollowerConfig},
@@ -74,7 +77,7 @@ impl Partition {
     /// Handles the leader's response to a subscription.
     pub(crate) fn answered(self: &Arc<Self>, session: Session, answer: Answer) {
         let now_ms = self.shared.now_ms();
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         if let Role::Following(following) = &mut inner.role {
             if let Answer::Refused(refusal) = answer
                 && following.core.session() == Some(session)
@@ -92,7 +95,7 @@ impl Partition {
 
     /// The leader has responded to a subscription with the state at its local start offset.
     pub(crate) fn handle_history(self: &Arc<Self>, session: Session, history: History) {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         if let Role::Following(following) = &mut inner.role {
             following.core.handle_history(session, history, self.shared.now_ms());
         }
@@ -107,7 +110,7 @@ impl Partition {
         if pushed.records.is_empty() || !backlog.is_full() || backlog.wait_for_capacity().await {
             return self.pushed(pushed);
         }
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         if let Role::Following(following) = &mut inner.role {
             following.core.handle_dropped_push(pushed.session, self.shared.now_ms());
         }
@@ -121,8 +124,9 @@ impl Partition {
         if records.len() <= COPIED_MAX_BYTES {
             records = Bytes::copy_from_slice(&records);
         }
-        let mut inner = self.inner.lock();
-        let may_miss_tombstones = self.may_miss_tombstones(&inner);
+        let mut inner = self.state.lock();
+        let may_miss_tombstones = inner.may_be_restored
+            && rebuild::may_miss_tombstones(&self.log(), self.shared.clock.wall_ms());
         if let Role::Following(following) = &mut inner.role {
             if may_miss_tombstones {
                 following.core.rebuild_on_gap(session, progress, &records, now_ms);
@@ -161,7 +165,7 @@ impl Partition {
     /// A subscription has ended at the leader, or its stream was lost.
     pub(crate) fn closed(self: &Arc<Self>, session: Session, why: Option<Refusal>) {
         let now_ms = self.shared.now_ms();
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         if let Role::Following(following) = &mut inner.role {
             if following.core.session() == Some(session) {
                 following.redirect(why);
@@ -183,14 +187,14 @@ impl Partition {
         if let Some(Change::Truncate(from) | Change::Discard(from) | Change::StartAt(from)) =
             &change
         {
-            self.report_loss(&inner, *from);
+            inner.report_loss(&self.storage, &self.shared, *from);
         }
         match change {
             None => {
                 // The core's queue is empty, so this releases whatever is still counted.
                 inner.backlog = None;
-                self.note_committed(&mut inner);
-                self.note_deadline(&mut inner);
+                inner.note_committed(&self.storage);
+                inner.note_deadline(&self.storage, &self.shared);
             }
             Some(Change::Append(replicated)) => {
                 inner.replicated = Some(replicated);
@@ -210,23 +214,6 @@ impl Partition {
         }
     }
 
-    /// Logs and counts the acknowledged records that a truncation to `from` removes.
-    fn report_loss(&self, inner: &Inner, from: Offset) {
-        let log = self.log();
-        let removed = from.max(log.log_start_offset())..log.log_end_offset();
-        let loss = inner.writes.acknowledged.loss(&removed, inner.high_watermark);
-        if loss.committed + loss.acknowledged + loss.unknown > 0 {
-            self.shared.metrics.count_loss(loss);
-            warn!(
-                log = log.name(), from = %removed.start, end = %removed.end,
-                committed = loss.committed, acknowledged = loss.acknowledged, unknown = loss.unknown,
-                "truncating records that the leader lacks and that may have been acknowledged; \
-                 acks=1 loses them in a failover, and committed ones go only after an unclean \
-                 election or compaction"
-            );
-        }
-    }
-
     /// Appends batches from the leader. Blocks.
     pub(super) fn write_replicated(
         self: &Arc<Self>,
@@ -235,7 +222,7 @@ impl Partition {
     ) {
         let bytes = batches.iter().map(Bytes::len).sum();
         let is_in_sync = inner.standing.is_in_sync;
-        let writer = space::writer(&self.topic, Origin::Replication, is_in_sync, &batches);
+        let writer = space::writer(self.topic(), Origin::Replication, is_in_sync, &batches);
         // Async tasks take this lock, so it is not held over the write. `writing` keeps other
         // writers and the next role out.
         let outcome = MutexGuard::unlocked(&mut inner, move || {
@@ -248,27 +235,17 @@ impl Partition {
         if let Some(backlog) = &mut inner.backlog {
             backlog.release(bytes);
         }
-        self.take_outcome(&mut inner, outcome);
-        self.flush_in_time(&mut inner);
-        self.note_committed(&mut inner);
+        inner.take_outcome(&self.storage, &self.shared, outcome);
+        let Inner { flusher, flushed, config, .. } = &mut *inner;
+        flusher.flush_in_time(self, self.log().log_end_offset().since(*flushed), config);
+        inner.note_committed(&self.storage);
         self.finish_writing(inner);
-    }
-
-    /// Raises the high watermark to the core's, as far as the log has the records.
-    fn note_committed(&self, inner: &mut Inner) {
-        let Role::Following(following) = &inner.role else { return };
-        // The core's offsets include appends that are still queued.
-        let high_watermark = following.core.high_watermark().min(self.log().log_end_offset());
-        if high_watermark > inner.high_watermark {
-            let former = std::mem::replace(&mut inner.high_watermark, high_watermark);
-            inner.handle_committed(former, &self.log());
-        }
     }
 
     /// Carries out actions up to the next one that changes the log.
     fn next_change(self: &Arc<Self>, inner: &mut Inner) -> Option<Change> {
         let now_ms = self.shared.now_ms();
-        self.apply_standing(inner, now_ms);
+        inner.apply_standing(&self.storage, now_ms);
         let Role::Following(following) = &mut inner.role else { return None };
         let Following { core, leader, broker_epoch, class, upstream, conflict } = &mut **following;
         loop {
@@ -281,7 +258,7 @@ impl Partition {
             let Some(action) = core.poll_action(now_ms, || upstreams.next_session(*broker_epoch))
             else {
                 if let Some(checkpoint) = core.poll_checkpoint() {
-                    self.checkpoint_for_follower(checkpoint);
+                    self.queue_checkpoint(Waiter::Follower(checkpoint));
                 }
                 return None;
             };
@@ -301,12 +278,12 @@ impl Partition {
                         upstream.acknowledge(session, end);
                     }
                 }
-                Action::Flush(number) => self.request_flush(Some(number)),
+                Action::Flush(number) => FlushRequest::new(self, Some(number)).schedule(),
                 // This changes only memory, so it can run under the lock. A checkpoint stores the
                 // offset before it is reported, and retention removes the segments.
                 Action::RaiseLogStart(offset) => {
                     self.log().raise_start(offset);
-                    self.request_retention(false);
+                    self.storage.request_retention(false);
                 }
                 Action::Append(batches) => {
                     return Some(Change::Append(Replicated(batches, core.leader_epoch())));
@@ -340,7 +317,7 @@ impl Partition {
             // On the flush threads, because commits wait for this replica. The background threads
             // may be busy with compaction.
             let outcome = partition.io().flush.run(move || cut(&log)).await;
-            let mut inner = partition.inner.lock();
+            let mut inner = partition.state.lock();
             inner.writing = false;
             let (start, end) = {
                 let log = partition.log();
@@ -358,25 +335,61 @@ impl Partition {
             {
                 following.core.handle_cut(&*partition.log(), partition.shared.now_ms());
             }
-            partition.take_outcome(&mut inner, outcome.map_err(AppendError::from));
+            let outcome = outcome.map_err(AppendError::from);
+            inner.take_outcome(&partition.storage, &partition.shared, outcome);
             partition.change_role(inner);
         });
     }
+}
 
-    fn take_outcome(&self, inner: &mut Inner, outcome: Result<(), AppendError>) {
+impl Inner {
+    /// Logs and counts the acknowledged records that a truncation to `from` removes.
+    fn report_loss(&self, storage: &ReplicaStorage, shared: &Shared, from: Offset) {
+        let log = storage.log();
+        let removed = from.max(log.log_start_offset())..log.log_end_offset();
+        let loss = self.writes.acknowledged.loss(&removed, self.high_watermark);
+        if loss.committed + loss.acknowledged + loss.unknown > 0 {
+            shared.metrics.count_loss(loss);
+            warn!(
+                log = log.name(), from = %removed.start, end = %removed.end,
+                committed = loss.committed, acknowledged = loss.acknowledged, unknown = loss.unknown,
+                "truncating records that the leader lacks and that may have been acknowledged; \
+                 acks=1 loses them in a failover, and committed ones go only after an unclean \
+                 election or compaction"
+            );
+        }
+    }
+
+    /// Raises the high watermark to the core's, as far as the log has the records.
+    fn note_committed(&mut self, storage: &ReplicaStorage) {
+        let Role::Following(following) = &self.role else { return };
+        // The core's offsets include appends that are still queued.
+        let high_watermark = following.core.high_watermark().min(storage.log().log_end_offset());
+        if high_watermark > self.high_watermark {
+            let former = std::mem::replace(&mut self.high_watermark, high_watermark);
+            self.handle_committed(former, &storage.log());
+        }
+    }
+
+    fn take_outcome(
+        &mut self,
+        storage: &ReplicaStorage,
+        shared: &Shared,
+        outcome: Result<(), AppendError>,
+    ) {
         let Err(error) = outcome else { return };
         let is_deleted = matches!(error, AppendError::Log(LogError::Closed(_)));
         // A failed directory has logged the cause.
-        if is_deleted || self.log().is_offline() {
-            return self.give_up(inner);
+        if is_deleted || storage.log().is_offline() {
+            return self.give_up();
         }
-        let Role::Following(following) = &inner.role else { return };
-        let log = self.log();
+        let Role::Following(following) = &self.role else { return };
+        let log = storage.log();
         let leader = following.leader;
         let log = log.name();
         let pause_ms = if space::lacks_space(&error) {
-            self.shared.metrics.count_lack_of_space(Origin::Replication);
-            if let Some(more) = self.shared.full_disks.permits() {
+            shared.metrics.count_lack_of_space(Origin::Replication);
+            if let Some(more) = shared.full_disks.permits() {
                 warn!(log, %leader, %error, more, "replication pauses until there is disk space");
             }
             FOLLOW_WITH_SPACE_MS
@@ -392,20 +405,20 @@ impl Partition {
         following.end();
         let leader_epoch = following.core.leader_epoch();
         let broker_epoch = following.broker_epoch;
-        let from_ms = self.shared.now_ms() + pause_ms;
-        self.follow(inner, leader, leader_epoch, broker_epoch, from_ms);
+        let from_ms = shared.now_ms() + pause_ms;
+        self.follow(storage, leader, leader_epoch, broker_epoch, from_ms);
     }
 
     /// Follows a leader from `from_ms` on, whatever the log holds.
     pub(super) fn follow(
-        &self,
-        inner: &mut Inner,
+        &mut self,
+        storage: &ReplicaStorage,
         leader: NodeId,
         leader_epoch: LeaderEpoch,
         broker_epoch: BrokerEpoch,
         from_ms: u64,
     ) {
-        let log = self.log();
+        let log = storage.log();
         // No other replica knows an epoch without records. The leader would demand a truncation for
         // it, or restart an empty log.
         log.forget_empty_epoch();
@@ -417,16 +430,16 @@ impl Partition {
                 "the log ends in an epoch newer than the leader epoch"
             );
         }
-        inner.flushed = log.flushed_offset();
+        self.flushed = log.flushed_offset();
         let start = follower::Start {
-            flushed: inner.flushed,
-            high_watermark: inner.high_watermark,
+            flushed: self.flushed,
+            high_watermark: self.high_watermark,
             broker_epoch,
             leader_epoch,
         };
         let bug = Planted::of_process(&Bug::ALL);
-        let config = FollowerConfig { bug, ..FollowerConfig::new(inner.config.flush_messages) };
-        inner.role = Role::Following(Box::new(Following {
+        let config = FollowerConfig { bug, ..FollowerConfig::new(self.config.flush_messages) };
+        self.role = Role::Following(Box::new(Following {
             core: Follower::new(config, &*log, start, from_ms),
             leader,
             broker_epoch,
@@ -437,15 +450,15 @@ impl Partition {
     }
 
     /// Stops following until the metadata assigns another role.
-    pub(super) fn give_up(&self, inner: &mut Inner) {
-        if let Role::Following(following) = &inner.role {
+    pub(super) fn give_up(&mut self) {
+        if let Role::Following(following) = &self.role {
             following.end();
-            inner.role = Role::Idle;
+            self.role = Role::Idle;
         }
-        if let Some(Assignment::Follow { .. }) = inner.next_role {
-            inner.next_role = None;
+        if let Some(Assignment::Follow { .. }) = self.next_role {
+            self.next_role = None;
         }
-        inner.fetches.handle_change();
+        self.fetches.handle_change();
     }
 }
 

@@ -4,31 +4,23 @@ use std::sync::Arc;
 
 use ottla_core::base::{LeaderEpoch, Offset};
 
-use super::{FetchError, Partition, role::Role};
+use super::{FetchError, Partition};
 
 /// The most leader epochs in a history.
 const EPOCHS_MAX: usize = 1_024;
 
 impl Partition {
-    /// The epoch in which this replica leads, or whose leader has confirmed that their logs match.
-    pub fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
-        match &self.inner.lock().role {
-            Role::Following(following) if !following.core.is_following() => None,
-            role => role.leader_epoch(),
-        }
-    }
-
     /// Leader epochs that end after `from`. Below each offset, this log matches that of the epoch's
     /// leader.
     pub fn history(&self, from: Offset) -> Vec<(LeaderEpoch, Offset)> {
         let log = self.log();
-        let confirmed = self.confirmed_epoch();
+        let confirmed = self.state.confirmed_epoch();
         let (epochs, log_end) = log.epochs_and_end();
         let ends = epochs.iter().skip(1).map(|next| next.start_offset).chain([log_end]);
         let spans = epochs.iter().map(|start| start.epoch).zip(ends);
         // Checked on both sides of the read. If the role changed in between, the end may belong to
         // another leader's log.
-        let confirmed = confirmed.filter(|epoch| self.confirmed_epoch() == Some(*epoch));
+        let confirmed = confirmed.filter(|epoch| self.state.confirmed_epoch() == Some(*epoch));
         let spans = spans.filter(|(_, end)| *end > from).take(EPOCHS_MAX);
         spans.chain(confirmed.map(|epoch| (epoch, log_end))).collect()
     }

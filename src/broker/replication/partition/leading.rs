@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use ottla_core::{
-    base::{NodeId, Offset},
+    base::{NodeId, Offset, TopicPartition},
     config::{ThrottledReplicas, TopicConfig},
     protocol::batch::Header,
 };
@@ -12,7 +12,7 @@ use ottla_log::{LogError, StampedHeader};
 use ottla_transport::StreamClass;
 use tokio::time::Instant;
 
-use super::{AppendError, Carrier, Inner, Partition, role::Role};
+use super::{AppendError, Carrier, Inner, Partition, ReplicaStorage, Shared, role::Role};
 use crate::{
     io::DirectoryIo,
     leader::{AlterError, AlterPartition, Leader, Push},
@@ -20,6 +20,7 @@ use crate::{
     subscription::{Answer, Progress, Refusal, Session, Subscribe},
     tail::Tail,
     throttle::{Budget, Gates},
+    wire::ArrivalsReply,
 };
 
 /// The most that one frame carries, unless a single batch is larger.
@@ -36,10 +37,37 @@ pub(super) struct Leading {
     pub(super) core: Leader,
     pub(super) subscribers: BTreeMap<NodeId, Subscriber>,
     pub(super) tail: Tail,
-    /// Followers that the balancer is adding.
-    pub(super) balanced: Vec<NodeId>,
+    pub(super) throttling: Throttling,
     /// An offset that waits only for the followers, and since when.
     pub(super) timed: Option<(Offset, Instant)>,
+}
+
+/// Decides which throttles apply to the followers of a partition.
+#[derive(Debug)]
+pub(super) struct Throttling {
+    pub(super) id: TopicPartition,
+    pub(super) leader: NodeId,
+    /// Followers that the balancer is adding.
+    pub(super) balanced: Vec<NodeId>,
+}
+
+impl Throttling {
+    /// The throttles that apply to a follower. None do if it is in sync (KIP-73) or about to be,
+    /// because writes would wait for it.
+    fn gates(&self, config: &TopicConfig, core: &Leader, node: NodeId) -> Gates {
+        if core.waits_for(node) {
+            return Gates::OPEN;
+        }
+        let balancer = self.balanced.contains(&node).then_some(Budget::Balancer);
+        let budget = |throttled: &ThrottledReplicas, of: NodeId| {
+            let is_named = throttled.contains(self.id.partition.0, of.wire());
+            is_named.then_some(Budget::Operator).or(balancer)
+        };
+        Gates {
+            leader: budget(&config.leader_replication_throttled_replicas, self.leader),
+            follower: budget(&config.follower_replication_throttled_replicas, node),
+        }
+    }
 }
 
 /// A follower that is served.
@@ -108,7 +136,8 @@ impl<'a> LogRead<'a> {
         let from = self.pushing.from;
         let end = self.end;
         let max_bytes = self.permit.max_bytes();
-        let read = self.io.reader.run(move || partition.read_batches(from, end, max_bytes)).await;
+        let read =
+            self.io.reader.run(move || partition.storage.read_batches(from, end, max_bytes)).await;
         FinishedRead(self, read.unwrap_or(Err(Refusal::NotLeader)))
     }
 }
@@ -153,6 +182,85 @@ impl Leading {
     fn serves(&self, node: NodeId, session: Session) -> bool {
         self.subscribers.get(&node).is_some_and(|subscriber| subscriber.session == session)
     }
+
+    /// Queues a turn for each follower that has something to receive.
+    fn queue_pushes(&mut self, storage: &ReplicaStorage, config: &TopicConfig) {
+        let end = self.core.log_end_offset();
+        let Self { core, subscribers, throttling, .. } = self;
+        for (node, subscriber) in subscribers {
+            let owes_log_start = core.owes_log_start(*node);
+            match subscriber.queued {
+                // A queued turn reads the newest state, and a finished read calls this again.
+                Queued::Now | Queued::Reading => continue,
+                Queued::Parked(_) if owes_log_start => {}
+                // It stays parked unless its throttles have changed, as when it joins the ISR.
+                Queued::Parked(gates) if gates == throttling.gates(config, core, *node) => {
+                    continue;
+                }
+                _ => {}
+            }
+            let due = match core.next_push(*node, &*storage.log()) {
+                None => Queued::No,
+                // Only the progress is new, so it waits for batches that can carry it.
+                Some(Push::Batches { from, .. }) if from == end && !owes_log_start => Queued::Later,
+                Some(_) => Queued::Now,
+            };
+            if due > subscriber.queued {
+                subscriber.queued = due;
+                let Subscriber { session, stream, later_round, .. } = subscriber;
+                match due {
+                    Queued::Now => stream.queue(*session, priority(core, *node)),
+                    _ => stream.queue_later(*session, later_round),
+                }
+            }
+        }
+    }
+
+    fn drop_subscriber(&mut self, shared: &Shared, node: NodeId, session: Session) {
+        self.core.handle_unsubscribed(node, session, shared.now_ms());
+        if self.serves(node, session) {
+            self.subscribers.remove(&node);
+            self.release();
+        }
+    }
+
+    fn close(
+        &mut self,
+        shared: &Shared,
+        node: NodeId,
+        session: Session,
+        refusal: Refusal,
+    ) -> Turn<'static> {
+        self.drop_subscriber(shared, node, session);
+        Turn::Close(refusal)
+    }
+}
+
+impl Inner {
+    fn push(
+        &mut self,
+        storage: &ReplicaStorage,
+        shared: &Shared,
+        pushing: Pushing,
+        records: Vec<Bytes>,
+        next: Offset,
+        mut permit: Permit<'_>,
+    ) -> Turn<'static> {
+        let Role::Leading(leading) = &mut self.role else { return Turn::Nothing };
+        let Pushing { node, session, from, progress } = pushing;
+        // Recorded before the frame is written. If the write fails, the stream ends with all its
+        // subscriptions, and the follower's next one states its real end.
+        leading.core.handle_pushed(node, session, next, progress);
+        let bytes = records.iter().map(Bytes::len).sum::<usize>() as u64;
+        shared.metrics.pushed_bytes.increment(bytes);
+        shared.metrics.zones.pushed.count(node, bytes);
+        permit.spend(bytes);
+        // Returns the unused part of the permit before the next push is considered.
+        drop(permit);
+        leading.release();
+        leading.queue_pushes(storage, &self.config);
+        Turn::Push { from, progress, records }
+    }
 }
 
 impl Partition {
@@ -171,114 +279,57 @@ impl Partition {
                 self.shared.metrics.stages.followers.record(since.elapsed());
             }
         }
-        self.queue_pushes(&inner.config, leading);
+        leading.queue_pushes(&self.storage, &inner.config);
         if rose {
             inner.handle_committed(former, &self.log());
         }
         // Fetches are notified before writes are acknowledged. A producer that fetches right after
         // its acknowledgement must find the records, and a fetch session reads only the partitions
         // that have notified it.
-        self.note_deadline(inner);
+        inner.note_deadline(&self.storage, &self.shared);
         if rose {
             inner.writes.complete(inner.flushed, inner.high_watermark);
         }
-        self.complete_deletions(inner);
+        if let Some(leader) = inner.role.leader() {
+            inner.deletions.complete(leader, &self.storage);
+        }
         // Another node probably leads by now, and these requests would only wait for their
         // timeouts. The writes may still commit: `NotLeader` leaves their outcome open.
         if inner.is_cut_off(&self.shared) {
             inner.deletions.fail();
             inner.writes.fail(&AppendError::NotLeader);
-            self.fail_hung(inner);
+            inner.fail_hung(&self.storage, &self.shared);
             inner.fetches.handle_change();
         }
     }
 
-    /// Queues a turn for each follower that has something to receive.
-    fn queue_pushes(self: &Arc<Self>, config: &TopicConfig, leading: &mut Leading) {
-        let end = leading.core.log_end_offset();
-        let Leading { core, subscribers, balanced, .. } = leading;
-        for (node, subscriber) in subscribers {
-            let owes_log_start = core.owes_log_start(*node);
-            match subscriber.queued {
-                // A queued turn reads the newest state, and a finished read calls this again.
-                Queued::Now | Queued::Reading => continue,
-                Queued::Parked(_) if owes_log_start => {}
-                // It stays parked unless its throttles have changed, as when it joins the ISR.
-                Queued::Parked(gates) if gates == self.gates(config, core, balanced, *node) => {
-                    continue;
-                }
-                _ => {}
-            }
-            let due = match core.next_push(*node, &*self.log()) {
-                None => Queued::No,
-                // Only the progress is new, so it waits for batches that can carry it.
-                Some(Push::Batches { from, .. }) if from == end && !owes_log_start => Queued::Later,
-                Some(_) => Queued::Now,
-            };
-            if due > subscriber.queued {
-                subscriber.queued = due;
-                let Subscriber { session, stream, later_round, .. } = subscriber;
-                match due {
-                    Queued::Now => stream.queue(*session, priority(core, *node)),
-                    _ => stream.queue_later(*session, later_round),
-                }
-            }
-        }
-    }
-
     /// Removes expired segments, and returns their number. A follower removes only those below its
-    /// leader's log start offset, because consumers may fetch from it. Blocks.
+    /// leader's log start offset, because consumers may fetch from it. Ignores `retention.ms` unless
+    /// `by_time` is set. Blocks.
     ///
     /// # Errors
     /// If the log is closed or the disk fails.
-    pub fn apply_retention(self: &Arc<Self>, now_ms: i64) -> Result<usize, LogError> {
-        self.apply_retention_with(now_ms, true)
-    }
-
-    /// Like [`Self::apply_retention`], but ignores `retention.ms` unless `by_time` is set.
-    pub fn apply_retention_with(
+    pub fn apply_retention(
         self: &Arc<Self>,
         now_ms: i64,
         by_time: bool,
     ) -> Result<usize, LogError> {
         // A mirror must keep every record that its source has, so only the link raises its log start
         // offset. The segments below that offset are still removed.
-        let is_read_only = self.inner.lock().read_only_phase().is_some();
-        let until = self.high_watermark().filter(|_| !is_read_only).unwrap_or(Offset::ZERO);
-        let removed = self.with_log(|log| log.apply_retention_with(now_ms, by_time, until))?;
+        let is_read_only = self.state.is_read_only_mirror();
+        let until = self.state.high_watermark().filter(|_| !is_read_only).unwrap_or(Offset::ZERO);
+        let removed =
+            self.storage.with_log(|log| log.apply_retention_with(now_ms, by_time, until))?;
         if removed > 0 {
             // An idle partition has no other event that would push the new log start offset.
-            self.lead_on(&mut self.inner.lock());
+            self.lead_on(&mut self.state.lock());
         }
         Ok(removed)
     }
 
-    /// The throttles that apply to a follower. None do if it is in sync (KIP-73) or about to be,
-    /// because writes would wait for it.
-    fn gates(
-        &self,
-        config: &TopicConfig,
-        core: &Leader,
-        balanced: &[NodeId],
-        node: NodeId,
-    ) -> Gates {
-        if core.waits_for(node) {
-            return Gates::OPEN;
-        }
-        let balancer = balanced.contains(&node).then_some(Budget::Balancer);
-        let budget = |throttled: &ThrottledReplicas, of: NodeId| {
-            let is_named = throttled.contains(self.id.partition.0, of.wire());
-            is_named.then_some(Budget::Operator).or(balancer)
-        };
-        Gates {
-            leader: budget(&config.leader_replication_throttled_replicas, self.shared.node),
-            follower: budget(&config.follower_replication_throttled_replicas, node),
-        }
-    }
-
     /// Handles a subscription that arrived on `stream`, and responds there.
     pub(crate) fn subscribe(self: &Arc<Self>, stream: &Arc<Downstream>, subscribe: &Subscribe) {
-        self.handle_subscribe(&mut self.inner.lock(), stream, subscribe);
+        self.handle_subscribe(&mut self.state.lock(), stream, subscribe);
     }
 
     fn handle_subscribe(
@@ -319,7 +370,11 @@ impl Partition {
             answer => stream.answer(session, answer),
         }
         if answer == Answer::Agreed {
-            self.send_arrivals(stream, session);
+            // Between the response and the first push.
+            let arrivals = self.log().arrivals();
+            if !arrivals.is_empty() {
+                stream.send_history(ArrivalsReply(session, arrivals).encode());
+            }
             let subscriber = Subscriber {
                 session,
                 stream: Arc::clone(stream),
@@ -347,7 +402,7 @@ impl Partition {
     /// A follower holds what comes before `end`.
     pub(crate) fn acknowledged(self: &Arc<Self>, node: NodeId, session: Session, end: Offset) {
         let now_ms = self.shared.now_ms();
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         let Role::Leading(leading) = &mut inner.role else { return };
         leading.core.handle_acknowledged(node, session, end, now_ms);
         self.lead_on(&mut inner);
@@ -355,19 +410,11 @@ impl Partition {
 
     /// A follower's subscription is over.
     pub(crate) fn unsubscribed(self: &Arc<Self>, node: NodeId, session: Session) {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         inner.early.retain(|_, (_, subscribe)| subscribe.session != session);
         if let Role::Leading(leading) = &mut inner.role {
-            self.drop_subscriber(leading, node, session);
+            leading.drop_subscriber(&self.shared, node, session);
             self.lead_on(&mut inner);
-        }
-    }
-
-    fn drop_subscriber(&self, leading: &mut Leading, node: NodeId, session: Session) {
-        leading.core.handle_unsubscribed(node, session, self.shared.now_ms());
-        if leading.serves(node, session) {
-            leading.subscribers.remove(&node);
-            leading.release();
         }
     }
 
@@ -378,7 +425,7 @@ impl Partition {
         answer: Result<(), AlterError>,
     ) {
         let now_ms = self.shared.now_ms();
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         let Role::Leading(leading) = &mut inner.role else { return };
         // Request numbers restart in each epoch, so the core cannot tell such a response from its
         // own.
@@ -398,11 +445,11 @@ impl Partition {
         can_read: impl FnOnce(&Arc<DirectoryIo>) -> bool,
     ) -> Turn<'a> {
         let node = stream.node();
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         let Inner { role, config, .. } = &mut *inner;
         let Role::Leading(leading) = role else { return Turn::Nothing };
         let leading = &mut **leading;
-        let gates = self.gates(config, &leading.core, &leading.balanced, node);
+        let gates = leading.throttling.gates(config, &leading.core, node);
         let Some(subscriber) = leading.subscribers.get_mut(&node) else { return Turn::Nothing };
         // A second push during a read would start at the same offset.
         if subscriber.session != session || subscriber.queued == Queued::Reading {
@@ -413,10 +460,10 @@ impl Partition {
             None => return Turn::Nothing,
             Some(Push::Batches { from, progress, .. }) => (from, progress),
             Some(Push::Close { refusal, .. }) => {
-                return self.close(leading, node, session, refusal);
+                return leading.close(&self.shared, node, session, refusal);
             }
         };
-        let pushing = Pushing { session, from, progress };
+        let pushing = Pushing { node, session, from, progress };
         let end = leading.core.log_end_offset();
         // A push without records is not throttled.
         let gates = if from < end { gates } else { Gates::OPEN };
@@ -425,7 +472,7 @@ impl Partition {
             if leading.core.owes_log_start(node)
                 && let Some(permit) = stream.permit(Gates::OPEN, 0)
             {
-                return self.push(&mut inner, node, pushing, Vec::new(), from, permit);
+                return inner.push(&self.storage, &self.shared, pushing, Vec::new(), from, permit);
             }
             subscriber.queued = Queued::Parked(gates);
             return Turn::Throttled(gates);
@@ -454,9 +501,11 @@ impl Partition {
             }
             // A follower whose next batches are in memory has caught up.
             Some(_) if stream.class() == StreamClass::CatchUp => {
-                self.close(leading, node, session, Refusal::CaughtUp)
+                leading.close(&self.shared, node, session, Refusal::CaughtUp)
             }
-            Some((parts, next)) => self.push(&mut inner, node, pushing, parts, next, permit),
+            Some((parts, next)) => {
+                inner.push(&self.storage, &self.shared, pushing, parts, next, permit)
+            }
         }
     }
 
@@ -468,9 +517,8 @@ impl Partition {
         read: Result<(Bytes, u64), Refusal>,
         permit: Permit<'_>,
     ) -> Turn<'static> {
-        let node = stream.node();
-        let session = pushing.session;
-        let mut inner = self.inner.lock();
+        let Pushing { node, session, .. } = pushing;
+        let mut inner = self.state.lock();
         // The read ran without the lock. If the leadership or the subscription has ended meanwhile,
         // the log may have been truncated under it, so the bytes are dropped.
         let Role::Leading(leading) = &mut inner.role else { return Turn::Nothing };
@@ -480,78 +528,21 @@ impl Partition {
         }
         let (records, left_bytes) = match read {
             Ok(read) => read,
-            Err(refusal) => return self.close(leading, node, session, refusal),
+            Err(refusal) => return leading.close(&self.shared, node, session, refusal),
         };
         // The two thresholds are far apart, so that a follower does not alternate between the
         // streams.
         match stream.class() {
             StreamClass::Replica if left_bytes > BEHIND_BYTES => {
-                return self.close(leading, node, session, Refusal::Behind);
+                return leading.close(&self.shared, node, session, Refusal::Behind);
             }
             StreamClass::CatchUp if left_bytes + (records.len() as u64) < CAUGHT_UP_BYTES => {
-                return self.close(leading, node, session, Refusal::CaughtUp);
+                return leading.close(&self.shared, node, session, Refusal::CaughtUp);
             }
             _ => {}
         }
         let next = end_of(&records).unwrap_or(pushing.from);
-        self.push(&mut inner, node, pushing, vec![records], next, permit)
-    }
-
-    fn push(
-        self: &Arc<Self>,
-        inner: &mut Inner,
-        node: NodeId,
-        pushing: Pushing,
-        records: Vec<Bytes>,
-        next: Offset,
-        mut permit: Permit<'_>,
-    ) -> Turn<'static> {
-        let Role::Leading(leading) = &mut inner.role else { return Turn::Nothing };
-        let Pushing { session, from, progress } = pushing;
-        // Recorded before the frame is written. If the write fails, the stream ends with all its
-        // subscriptions, and the follower's next one states its real end.
-        leading.core.handle_pushed(node, session, next, progress);
-        let bytes = records.iter().map(Bytes::len).sum::<usize>() as u64;
-        self.shared.metrics.pushed_bytes.increment(bytes);
-        self.shared.metrics.zones.pushed.count(node, bytes);
-        permit.spend(bytes);
-        // Returns the unused part of the permit before the next push is considered.
-        drop(permit);
-        leading.release();
-        self.queue_pushes(&inner.config, leading);
-        Turn::Push { from, progress, records }
-    }
-
-    fn close(
-        &self,
-        leading: &mut Leading,
-        node: NodeId,
-        session: Session,
-        refusal: Refusal,
-    ) -> Turn<'static> {
-        self.drop_subscriber(leading, node, session);
-        Turn::Close(refusal)
-    }
-
-    /// Reads batches from the log, at most `max_bytes` or one. Also returns how many bytes follow
-    /// them. Blocks.
-    fn read_batches(
-        &self,
-        from: Offset,
-        end: Offset,
-        max_bytes: u32,
-    ) -> Result<(Bytes, u64), Refusal> {
-        let found = self.with_log(|log| {
-            let slice = log.read(from, end, max_bytes, true)?;
-            Ok(slice.map(|slice| (log.bytes_behind(&slice), slice)))
-        });
-        let Some((left_bytes, slice)) = found.map_err(|e| refusal(&e))? else {
-            return Ok((Bytes::new(), 0));
-        };
-        let mut records = vec![0; slice.len_bytes as usize];
-        // The log reports the cause.
-        slice.read_at(0, &mut records).map_err(|_| Refusal::Storage)?;
-        Ok((Bytes::from(records), left_bytes))
+        inner.push(&self.storage, &self.shared, pushing, vec![records], next, permit)
     }
 }
 
@@ -559,16 +550,9 @@ fn priority(core: &Leader, follower: NodeId) -> Priority {
     if core.waits_for(follower) { Priority::InSync } else { Priority::Lagging }
 }
 
-fn refusal(error: &LogError) -> Refusal {
-    match error {
-        _ if error.evicted().is_some() => Refusal::OffsetOutOfRange,
-        LogError::OffsetOutOfRange { .. } => Refusal::OffsetOutOfRange,
-        _ => Refusal::Storage,
-    }
-}
-
 /// What a push goes with.
 struct Pushing {
+    node: NodeId,
     session: Session,
     from: Offset,
     progress: Progress,

@@ -21,7 +21,7 @@ impl Partition {
         now_ms: i64,
     ) -> Option<Result<(), AppendError>> {
         let leader_epoch = {
-            let mut inner = self.inner.lock();
+            let mut inner = self.state.lock();
             let is_idle = matches!(inner.role, Role::Idle) && !inner.writing && !inner.held;
             let is_current = inner.standing.unclean_epoch.is_none_or(|epoch| epoch <= written_in)
                 && !inner.standing.is_restoring
@@ -44,7 +44,7 @@ impl Partition {
                 Ok::<_, AppendError>(())
             };
             let outcome = partition.io().background.run(append).await.ok();
-            let mut inner = partition.inner.lock();
+            let mut inner = partition.state.lock();
             let log = partition.log();
             inner.writing = false;
             inner.flushed = log.flushed_offset();

@@ -20,7 +20,8 @@ use ottla_log::{FileSlice, Log, LogError, Origin};
 use parking_lot::MutexGuard;
 
 use super::{
-    Acks, AppendError, Assignment, Carrier, FetchError, Inner, Partition, transactions::WriteCheck,
+    Acks, AppendError, Assignment, Carrier, FetchError, Inner, Isolation, Partition, ReadRequest,
+    ReplicaStorage, Source, transactions::WriteCheck,
 };
 use crate::leader::Leader;
 
@@ -47,14 +48,17 @@ impl Inner {
             (Some(_), _) => Some(AppendError::ReadOnlyMirror),
         }
     }
+
+    /// The mirror state that the log must apply before the next role starts.
+    pub(super) fn unprepared_mirror(&self, storage: &ReplicaStorage) -> Option<MirrorPartition> {
+        let mirror = self.mirror.as_deref()?;
+        // An image that gives this process no role may be older than the log.
+        let is_active = !matches!(self.next_role, None | Some(Assignment::Rest));
+        (is_active && !storage.log().is_prepared_for(mirror)).then_some(*mirror)
+    }
 }
 
 impl Partition {
-    /// Whether only a cluster link may write to it or delete its records.
-    pub fn is_read_only_mirror(&self) -> bool {
-        self.inner.lock().read_only_phase().is_some()
-    }
-
     /// This node's leadership of a read-only mirror in `leader_epoch`. Waits for a pending role
     /// change and its truncation. `None` if the node then does not lead in that epoch, if the
     /// partition is writable, or if its log is offline.
@@ -63,18 +67,10 @@ impl Partition {
         leader_epoch: LeaderEpoch,
     ) -> Option<Arc<dyn MirrorLog>> {
         self.role_taken_up().await;
-        let inner = self.inner.lock();
+        let inner = self.state.lock();
         inner.role.leader().filter(|leader| leader.leader_epoch() == leader_epoch)?;
-        let phase = inner.read_only_phase().filter(|_| !self.is_offline())?;
+        let phase = inner.read_only_phase().filter(|_| !self.storage.is_offline())?;
         Some(Arc::new(Leadership { partition: Arc::clone(self), leader_epoch, phase }))
-    }
-
-    /// The mirror state that the log must apply before the next role starts.
-    pub(super) fn unprepared_mirror(&self, inner: &Inner) -> Option<MirrorPartition> {
-        let mirror = inner.mirror.as_deref()?;
-        // An image that gives this process no role may be older than the log.
-        let is_active = !matches!(inner.next_role, None | Some(Assignment::Rest));
-        (is_active && !self.log().is_prepared_for(mirror)).then_some(*mirror)
     }
 
     /// Applies `mirror` to the log, and then starts the next role. This uses the background threads,
@@ -84,7 +80,7 @@ impl Partition {
         mut inner: MutexGuard<'_, Inner>,
         mirror: MirrorPartition,
     ) {
-        self.retire(&mut inner);
+        inner.retire(&self.storage, &self.shared);
         assert!(!inner.writing, "a mirror is prepared only while the log has no writer");
         inner.writing = true;
         // Otherwise a checkpoint could store a high watermark that covers the discarded offsets.
@@ -95,7 +91,7 @@ impl Partition {
             let preparing = Arc::clone(&partition);
             let evicted = partition.log().evicted_truncation(&mirror);
             let open = match evicted {
-                Some(offset) => partition.open_transactions_at(offset).await,
+                Some(offset) => partition.storage.open_transactions_at(offset).await,
                 None => Ok(None),
             };
             // The role change below retries immediately, so this pause keeps it from spinning.
@@ -119,7 +115,7 @@ impl Partition {
                 // The role change below repeats it.
                 tokio::time::sleep(crate::SPACE_RETRY).await;
             }
-            let mut inner = partition.inner.lock();
+            let mut inner = partition.state.lock();
             let log = partition.log();
             inner.writing = false;
             inner.high_watermark =
@@ -168,11 +164,6 @@ impl Leadership {
         }
     }
 
-    fn isr_has_log_start(&self) -> Result<bool, LocalError> {
-        let inner = self.partition.inner.lock();
-        self.leader(&inner).map(Leader::isr_has_log_start).ok_or(LocalError::NotLeader)
-    }
-
     /// Reads the batches that `find` locates, on the directory's read threads.
     async fn read_slice(
         &self,
@@ -180,7 +171,7 @@ impl Leadership {
     ) -> Result<Option<Bytes>, LocalError> {
         let partition = Arc::clone(&self.partition);
         let read = move || {
-            let slice = partition.with_log(find).map_err(|error| log_error(&error))?;
+            let slice = partition.storage.with_log(find).map_err(|error| log_error(&error))?;
             let Some(slice) = slice else { return Ok(None) };
             let mut bytes = vec![0; slice.len_bytes as usize];
             slice.read_at(0, &mut bytes).map_err(|_| LocalError::Storage)?;
@@ -192,8 +183,25 @@ impl Leadership {
         outcome.unwrap_or(Err(LocalError::NotLeader))
     }
 
+    /// The committed batches from an evicted offset on, as bytes.
+    async fn copy_evicted(&self, from: Offset, max_bytes: u32) -> Result<Vec<u8>, FetchError> {
+        let isolation = Isolation::ReadUncommitted;
+        let source = Source::Leader;
+        let request = ReadRequest { from, max_bytes, at_least_one: true, isolation, source };
+        let Some(records) = Arc::clone(&self.partition).fetch_remote(request, true).await?.records
+        else {
+            return Ok(Vec::new());
+        };
+        let copy = move || {
+            let mut bytes = vec![0; records.len_bytes() as usize];
+            records.read_at(0, &mut bytes).map(|()| bytes)
+        };
+        let bytes = self.partition.io().read.run(copy).await.map_err(|_| FetchError::NotLeader)?;
+        bytes.map_err(|error| self.partition.storage.remote_error(error))
+    }
+
     async fn read_evicted(&self, from: Offset, max_bytes: u32) -> Result<Bytes, LocalError> {
-        let outcome = self.partition.read_evicted(from, max_bytes).await;
+        let outcome = self.copy_evicted(from, max_bytes).await;
         self.position()?;
         outcome.map(Bytes::from).map_err(|error| match error {
             FetchError::Log(error) => log_error(&error),
@@ -212,7 +220,7 @@ impl MirrorLog for Leadership {
     }
 
     fn position(&self) -> Result<MirrorPosition, LocalError> {
-        let inner = self.partition.inner.lock();
+        let inner = self.partition.state.lock();
         let log = self.partition.log();
         log.check_online().map_err(|_| LocalError::Storage)?;
         let leader = self.leader(&inner).ok_or(LocalError::NotLeader)?;
@@ -246,7 +254,7 @@ impl MirrorLog for Leadership {
         let max_bytes = u32::try_from(max_bytes).unwrap_or(u32::MAX);
         let find = move |log: &Log| log.read(from, log.log_end_offset(), max_bytes, true);
         Box::pin(async move {
-            if self.partition.is_evicted(from) {
+            if self.partition.storage.is_evicted(from) {
                 return self.read_evicted(from, max_bytes).await;
             }
             Ok(self.read_slice(find).await?.unwrap_or_default())
@@ -302,7 +310,10 @@ impl MirrorLog for Leadership {
             // An earlier call or leader may have raised the offset without storing it.
             let stored = self.partition.checkpoint_for_leader().await;
             stored.map_err(|_| LocalError::NotLeader)?.map_err(|error| log_error(&error))?;
-            while self.phase != Phase::Copying && !self.isr_has_log_start()? {
+            let state = &self.partition.state;
+            while self.phase != Phase::Copying
+                && !state.isr_has_log_start(self.leader_epoch).or(Err(LocalError::NotLeader))?
+            {
                 tokio::time::sleep(ISR_POLL).await;
             }
             Ok(())

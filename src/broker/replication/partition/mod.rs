@@ -1,6 +1,7 @@
 //! One replica of a partition on this node: the shell around the cores of leader and follower.
 //!
-//! State: the log, the role that the metadata gives it, appends and requests that wait. The lock is
+//! State: the log ([`ReplicaStorage`]), and behind one lock the role and the requests that wait
+//! ([`ReplicaState`]). [`Partition`] has the steps that need both, or that start I/O. The lock is
 //! held for moments only, never over a write, a flush or a wait.
 //!
 //! Invariants:
@@ -13,6 +14,7 @@
 //!   because a fetch session reads only the partitions that have notified it.
 
 mod append;
+mod appender;
 mod arrivals;
 mod deletion;
 mod exchange;
@@ -24,11 +26,12 @@ mod leading;
 mod lost_tail;
 mod mirror;
 mod rebuild;
-mod remote;
 mod restore;
 mod role;
 mod slow_replicas;
 mod standing;
+mod state;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod tiering;
@@ -36,33 +39,34 @@ mod tiering;
 mod transactions;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
 
-use arc_swap::ArcSwap;
 use ottla_core::{
-    base::{Clock, LeaderEpoch, LogLimit, NodeId, Offset, TopicPartition},
+    base::{Clock, LogLimit, NodeId, Offset, TopicPartition},
     config::TopicConfig,
     link::MirrorPartition,
 };
 use ottla_log::Log;
 use ottla_tiering::tier_reader::TierReader;
 use parking_lot::Mutex;
-use tokio::{task::AbortHandle, time::Instant};
+use tokio::time::Instant;
 
 pub(super) use self::deletion::StartCheckpoints;
 pub use self::{
     append::Carrier,
     fetch::{FetchError, Fetched, Isolation, Offsets, PartitionRead, ReadRequest, Records, Source},
+    state::ReplicaState,
+    storage::ReplicaStorage,
     transactions::{TxnGuard, TxnProtocol},
 };
 use self::{
-    append::PendingAppend, deletion::WaitingDeletions, following::Replicated, role::Role,
-    transactions::TxnGuards,
+    appender::AppendQueue, deletion::WaitingDeletions, flush::Flusher, following::Replicated,
+    role::Role, transactions::TxnGuards,
 };
 pub(super) use self::{
     flush::FlushRequest,
@@ -76,14 +80,14 @@ use super::{
     deadlines::Deadlines,
     io::{BacklogShare, DirectoryIo},
     isr_log::IsrLog,
-    leader::{FollowerStatus, Leader, Registration, SlowPolicy},
+    leader::{FollowerStatus, SlowPolicy},
     rejections::Rejections,
     streams::{Downstream, Upstreams},
     subscription::Subscribe,
     tail::TailMemory,
     throttle::Throttles,
     topic_traffic::TopicTraffic,
-    waiting::{Reply, WaitingFetches, WaitingWrites},
+    waiting::{WaitingFetches, WaitingWrites},
 };
 
 /// When a producer receives the response to its write.
@@ -146,18 +150,17 @@ pub struct Lag {
 /// A replica of a partition: its log, and what its role makes of it.
 #[derive(Debug)]
 pub struct Partition {
-    id: TopicPartition,
-    topic: Arc<str>,
     traffic: Arc<TopicTraffic>,
-    log: ArcSwap<Log>,
+    storage: ReplicaStorage,
     shared: Arc<Shared>,
-    inner: Mutex<Inner>,
+    state: ReplicaState,
     txn_guards: TxnGuards,
     /// Held on a blocking thread from a deletion's checks to its end, and while the log applies a
-    /// mirror state. Taken before `inner`.
+    /// mirror state. Taken before `state`.
     deleting: Mutex<()>,
 }
 
+/// What the lock of [`ReplicaState`] protects.
 #[derive(Debug)]
 struct Inner {
     role: Role,
@@ -179,18 +182,14 @@ struct Inner {
     /// The log has records from before this process, and the replica has not been in sync since.
     may_be_restored: bool,
     config: Arc<TopicConfig>,
-    pending: VecDeque<PendingAppend>,
-    /// The replies of the appends that the writer has taken, in their order.
-    replies_in_write: VecDeque<Reply>,
+    appends: AppendQueue,
     /// The follower's append that waits for the directory's appender.
     replicated: Option<Replicated>,
     /// The pushed bytes that are not appended yet.
     backlog: Option<BacklogShare>,
     /// Until then, producers may have batches in flight to a previous leader.
     new_leader_until_ms: u64,
-    flushing: bool,
-    /// The task that starts a flush after `flush.ms`.
-    flush_timer: Option<AbortHandle>,
+    flusher: Flusher,
     flushed: Offset,
     /// The end of what is known to be committed, in whatever role.
     high_watermark: Offset,
@@ -272,15 +271,13 @@ impl Partition {
             held: false,
             early: BTreeMap::new(),
             config,
-            pending: VecDeque::new(),
-            replies_in_write: VecDeque::new(),
+            appends: AppendQueue::default(),
             replicated: None,
             backlog: None,
             may_lack_records: false,
             may_be_restored: log.local_start_offset() < log.log_end_offset(),
             new_leader_until_ms: 0,
-            flushing: false,
-            flush_timer: None,
+            flusher: Flusher::default(),
             flushed,
             high_watermark,
             uncommitted_bytes: 0,
@@ -289,29 +286,34 @@ impl Partition {
             deletions: WaitingDeletions::default(),
             deadline_ms: None,
         };
-        let log = ArcSwap::new(log);
-        let inner = Mutex::new(inner);
+        let storage = ReplicaStorage::new(id, topic, log, Arc::clone(&shared));
+        let state = ReplicaState::new(inner);
         let txn_guards = TxnGuards::default();
         let deleting = Mutex::default();
         let traffic = shared.metrics.topics.counters(id.topic);
-        Arc::new(Self { id, topic, traffic, log, shared, inner, txn_guards, deleting })
+        Arc::new(Self { traffic, storage, shared, state, txn_guards, deleting })
     }
 
-    /// Notes that the log stands in for one on a missing disk, so that its election is unclean.
-    pub(super) fn handle_missing_disk(&self) {
-        self.inner.lock().may_lack_records = true;
+    /// Its records, local and evicted.
+    pub const fn storage(&self) -> &ReplicaStorage {
+        &self.storage
+    }
+
+    /// Its role, offsets and waiting requests.
+    pub const fn state(&self) -> &ReplicaState {
+        &self.state
     }
 
     /// The partition's identity.
     #[must_use]
     pub const fn id(&self) -> TopicPartition {
-        self.id
+        self.storage.id()
     }
 
     /// Its topic's name.
     #[must_use]
     pub const fn topic(&self) -> &Arc<str> {
-        &self.topic
+        self.storage.topic()
     }
 
     /// The traffic counters of its topic.
@@ -322,76 +324,19 @@ impl Partition {
     /// Its log, until it moves to another directory.
     #[must_use]
     pub fn log(&self) -> Arc<Log> {
-        self.log.load_full()
+        self.storage.log()
     }
 
     /// The thread pools of the directory that currently stores the log.
     pub fn io(&self) -> &Arc<DirectoryIo> {
-        let log = self.log.load();
-        let io = self.shared.io.iter().find(|io| io.stores(&log));
-        io.expect("the log is in a directory of this node")
-    }
-
-    /// Whether its log directory has failed.
-    #[must_use]
-    pub fn is_offline(&self) -> bool {
-        self.log().is_offline()
-    }
-
-    /// Its topic's settings.
-    #[must_use]
-    pub fn config(&self) -> Arc<TopicConfig> {
-        Arc::clone(&self.inner.lock().config)
-    }
-
-    /// The epoch in which this node leads, if it does.
-    #[must_use]
-    pub fn leader_epoch(&self) -> Option<LeaderEpoch> {
-        self.inner.lock().role.leader().map(Leader::leader_epoch)
-    }
-
-    /// Whether this node leads and has too few replicas in sync to take an `acks=all` write.
-    #[must_use]
-    pub fn is_under_min_isr(&self) -> bool {
-        self.inner.lock().role.leader().is_some_and(|leader| !leader.has_min_isr())
-    }
-
-    /// Whether this node leads, and the loss of one in-sync replica would stop `acks=all` writes.
-    pub fn is_at_min_isr(&self) -> bool {
-        let inner = self.inner.lock();
-        let registration = inner.role.leader().map(Leader::registration);
-        registration.is_some_and(|registration| registration.isr.len() == registration.min_isr())
-    }
-
-    /// The committed records that this replica is known to lack. `None` unless it follows.
-    pub fn follower_lag_records(&self) -> Option<i64> {
-        let Role::Following(following) = &self.inner.lock().role else { return None };
-        Some(following.core.lag_records())
+        self.storage.io()
     }
 
     /// Whether this node leads according to its metadata, but another probably does by now. Clients
     /// should ask other nodes instead of waiting here.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
-        self.inner.lock().is_cut_off(&self.shared)
-    }
-
-    /// The end of what is committed. None where this node does not lead.
-    #[must_use]
-    pub fn high_watermark(&self) -> Option<Offset> {
-        self.inner.lock().role.leader().map(Leader::high_watermark)
-    }
-
-    /// The end of what this replica knows to be committed, whether it leads or not.
-    #[must_use]
-    pub fn known_high_watermark(&self) -> Offset {
-        self.inner.lock().high_watermark
-    }
-
-    /// The registration that this node leads by, if it does.
-    #[must_use]
-    pub fn registration(&self) -> Option<Registration> {
-        self.inner.lock().role.leader().map(|leader| leader.registration().clone())
+        self.state.lock().is_cut_off(&self.shared)
     }
 
     /// How far the followers are behind, where this node leads.
@@ -399,7 +344,7 @@ impl Partition {
     pub fn lags(&self) -> Vec<(NodeId, Lag)> {
         let now_ms = self.shared.now_ms();
         let (end, followers) = {
-            let inner = self.inner.lock();
+            let inner = self.state.lock();
             let Some(leader) = inner.role.leader() else { return Vec::new() };
             (leader.log_end_offset(), leader.followers().collect::<Vec<_>>())
         };
@@ -423,7 +368,7 @@ impl Partition {
     /// Time has passed for its core.
     pub(super) fn handle_deadline(self: &Arc<Self>) {
         let now_ms = self.shared.now_ms();
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         // So that `note_deadline` registers the next deadline, although it is later than this one.
         inner.deadline_ms = None;
         if let Role::Leading(leading) = &mut inner.role {
@@ -432,11 +377,13 @@ impl Partition {
         }
         self.follow_on(inner);
     }
+}
 
+impl Inner {
     /// Ends every step of a core: notifies the fetches that it affects, and schedules its timer.
-    fn note_deadline(&self, inner: &mut Inner) {
-        self.notify_fetches(inner);
-        let deadline_ms = match &inner.role {
+    fn note_deadline(&mut self, storage: &ReplicaStorage, shared: &Shared) {
+        self.notify_fetches(storage);
+        let deadline_ms = match &self.role {
             Role::Idle => None,
             Role::Leading(leading) => leading.core.next_deadline_ms(),
             Role::Following(following) => following.core.next_deadline_ms(),
@@ -444,10 +391,10 @@ impl Partition {
         // A deadline that moves later is not registered again. The old one fires early and does no
         // harm, and appends stay off the lock that all partitions share.
         if let Some(at_ms) = deadline_ms
-            && inner.deadline_ms.is_none_or(|known_ms| at_ms < known_ms)
+            && self.deadline_ms.is_none_or(|known_ms| at_ms < known_ms)
         {
-            let former_ms = inner.deadline_ms.replace(at_ms);
-            self.shared.deadlines.set(self.id, former_ms, at_ms);
+            let former_ms = self.deadline_ms.replace(at_ms);
+            shared.deadlines.set(storage.id(), former_ms, at_ms);
         }
     }
 }

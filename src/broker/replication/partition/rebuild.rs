@@ -7,25 +7,16 @@
 use ottla_log::{Log, LogError};
 use tracing::warn;
 
-use super::{Inner, Partition};
-
-impl Partition {
-    /// Whether a gap in the leader's next batches may hide a tombstone or marker for this log.
-    pub(super) fn may_miss_tombstones(&self, inner: &Inner) -> bool {
-        if !inner.may_be_restored {
-            return false;
-        }
-        let log = self.log();
-        let now_ms = self.shared.clock.wall_ms();
-        let config = log.config();
-        // Whatever follows a recent record cannot have expired yet.
-        let is_old = || {
-            let age_ms = log.max_timestamp().map(|newest| newest.timestamp_ms.abs_diff(now_ms));
-            age_ms.is_none_or(|age_ms| age_ms >= config.delete_retention_ms.unsigned_abs())
-        };
-        // The cleanup policy may have changed since, and only the leader's batches show that.
-        log.lost_tail().is_some() || is_old()
-    }
+/// Whether a gap in the leader's next batches may hide a tombstone or marker for this log.
+pub(super) fn may_miss_tombstones(log: &Log, now_ms: i64) -> bool {
+    let config = log.config();
+    // Whatever follows a recent record cannot have expired yet.
+    let is_old = || {
+        let age_ms = log.max_timestamp().map(|newest| newest.timestamp_ms.abs_diff(now_ms));
+        age_ms.is_none_or(|age_ms| age_ms >= config.delete_retention_ms.unsigned_abs())
+    };
+    // The cleanup policy may have changed since, and only the leader's batches show that.
+    log.lost_tail().is_some() || is_old()
 }
 
 /// Empties the log, and optionally keeps its segments as `*.discarded` files. Blocks.

@@ -16,7 +16,7 @@ impl Partition {
         job: impl FnOnce(&Arc<Log>) -> T + Send + 'static,
     ) -> Option<T> {
         {
-            let mut inner = self.inner.lock();
+            let mut inner = self.state.lock();
             let is_idle = matches!(inner.role, Role::Idle) && !inner.writing && !inner.held;
             if !is_idle || !inner.standing.is_restoring {
                 return None;
@@ -27,7 +27,7 @@ impl Partition {
         let change = tokio::spawn(async move {
             let log = partition.log();
             let outcome = partition.io().background.run(move || job(&log)).await;
-            let mut inner = partition.inner.lock();
+            let mut inner = partition.state.lock();
             let log = partition.log();
             inner.writing = false;
             inner.flushed = log.flushed_offset();

@@ -10,9 +10,13 @@ use ottla_core::{
 use parking_lot::MutexGuard;
 use tracing::warn;
 
-use super::{Inner, Partition, Shared, following::Following, leading::Leading};
+use super::{
+    Inner, Partition, ReplicaStorage, Shared,
+    following::Following,
+    leading::{Leading, Throttling},
+};
 use crate::{
-    AppendError, Bug,
+    Bug,
     leader::{self, IsrChange, Leader, LeaderConfig, Registration},
     rejections::IN_FLIGHT_MS,
     subscription::Refusal,
@@ -62,12 +66,6 @@ pub(crate) enum Assignment {
 }
 
 impl Partition {
-    /// [`Self::assign_with`] for a partition that was never a mirror.
-    #[cfg(test)]
-    pub(crate) fn assign(self: &Arc<Self>, assignment: Assignment, config: Arc<TopicConfig>) {
-        self.assign_with(assignment, None, config);
-    }
-
     /// Applies the role, the mirror state and the configuration of one metadata image.
     pub(crate) fn assign_with(
         self: &Arc<Self>,
@@ -75,12 +73,12 @@ impl Partition {
         mirror: Option<MirrorPartition>,
         config: Arc<TopicConfig>,
     ) {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         self.configure(&mut inner, config);
         if inner.mirror.as_deref() != mirror.as_ref() {
             // Also if this node stays the leader: a truncation may discard the waiting writes.
-            self.retire(&mut inner);
-            self.fail_pending(&mut inner);
+            inner.retire(&self.storage, &self.shared);
+            inner.appends.fail_pending(self.storage.destination(), &self.shared);
             inner.mirror = mirror.map(Box::new);
         }
         // A waiting role is from an older image. The new assignment must replace it, or it would
@@ -97,9 +95,9 @@ impl Partition {
         // the new role waits for the log's writer.
         if !inner.leads_on(&assignment) {
             if inner.role.leader().is_some_and(Leader::resigns_as_slow) {
-                self.report_isr_change(self.shared.node, IsrChange::Slow);
+                self.shared.report_isr_change(&self.storage, self.shared.node, IsrChange::Slow);
             }
-            self.retire(&mut inner);
+            inner.retire(&self.storage, &self.shared);
         }
         inner.next_role = Some(assignment);
         self.change_role(inner);
@@ -108,7 +106,11 @@ impl Partition {
     fn configure(self: &Arc<Self>, inner: &mut Inner, config: Arc<TopicConfig>) {
         let former = std::mem::replace(&mut inner.config, config);
         if former.flush_ms != inner.config.flush_ms {
-            self.handle_flush_ms_changed(inner);
+            inner.flusher.cancel_timer();
+            // The unflushed records may be older than the new `flush.ms`.
+            if self.log().log_end_offset() > inner.flushed {
+                inner.flusher.start(self);
+            }
         }
         match &mut inner.role {
             Role::Idle => {}
@@ -128,10 +130,10 @@ impl Partition {
             (Role::Leading(leading), Assignment::Lead(registration, balanced))
                 if leading.core.leader_epoch() == registration.leader_epoch =>
             {
-                leading.balanced = balanced;
+                leading.throttling.balanced = balanced;
                 leading.core.set_adding(&inner.standing.adding);
                 for (node, change) in leading.core.isr_changes(&registration) {
-                    self.report_isr_change(node, change);
+                    self.shared.report_isr_change(&self.storage, node, change);
                 }
                 leading.core.handle_registration(registration, now_ms);
                 self.lead_on(inner);
@@ -148,35 +150,10 @@ impl Partition {
         }
     }
 
-    fn report_isr_change(&self, node: NodeId, change: IsrChange) {
-        let Shared { metrics, isr_log, .. } = &*self.shared;
-        let joined = change == IsrChange::Joined;
-        let counter = if joined { &metrics.isr_expands } else { &metrics.isr_shrinks };
-        counter.increment(1);
-        isr_log.record(node, change, &self.topic, self.id.partition);
-    }
-
-    /// Ends the role, and fails the requests that wait for it.
-    pub(super) fn retire(&self, inner: &mut Inner) {
-        inner.end_role();
-        inner.writes.fail(&self.not_leader_error());
-        self.fail_hung(inner);
-        inner.deletions.fail();
-        inner.fetches.handle_change();
-    }
-
-    /// The error for a write after the leadership has ended. If a disk failure ended it, that is the
-    /// error, although the write's own append or flush has not failed yet.
-    pub(super) fn not_leader_error(&self) -> AppendError {
-        self.log()
-            .check_online()
-            .map_or_else(|e| AppendError::Log(e.into()), |()| AppendError::NotLeader)
-    }
-
     /// Takes up the next role, if there is one and nobody writes.
     pub(super) fn change_role(self: &Arc<Self>, mut inner: MutexGuard<'_, Inner>) {
         if !inner.writing {
-            if let Some(mirror) = self.unprepared_mirror(&inner).filter(|_| !inner.held) {
+            if let Some(mirror) = inner.unprepared_mirror(&self.storage).filter(|_| !inner.held) {
                 return self.prepare_mirror(inner, mirror);
             }
             self.take_up_role(&mut inner);
@@ -186,14 +163,14 @@ impl Partition {
 
     /// Starts the next role, if there is one and the log is ready for it. No other writer may run.
     pub(super) fn take_up_role(self: &Arc<Self>, inner: &mut Inner) {
-        if inner.held || self.unprepared_mirror(inner).is_some() {
+        if inner.held || inner.unprepared_mirror(&self.storage).is_some() {
             return;
         }
         let Some(assignment) = inner.next_role.take() else { return };
         if inner.leads_on(&assignment) {
             inner.end_role();
         } else {
-            self.retire(inner);
+            inner.retire(&self.storage, &self.shared);
         }
         self.begin(inner, assignment);
         // After `begin`, so that subscriptions that waited for this epoch find its leader.
@@ -254,24 +231,34 @@ impl Partition {
                     core,
                     subscribers: BTreeMap::new(),
                     tail: Tail::new(self.shared.tails.clone()),
-                    balanced,
+                    throttling: Throttling { id: self.id(), leader: self.shared.node, balanced },
                     timed: None,
                 }));
                 self.count_own(inner);
             }
             Assignment::Follow { leader, leader_epoch, broker_epoch } => {
                 inner.may_lack_records = true;
-                self.follow(inner, leader, leader_epoch, broker_epoch, now_ms);
+                inner.follow(&self.storage, leader, leader_epoch, broker_epoch, now_ms);
             }
         }
     }
 
     /// Stops leading and following.
     pub(crate) fn rest(self: &Arc<Self>) {
-        let mut inner = self.inner.lock();
-        self.retire(&mut inner);
+        let mut inner = self.state.lock();
+        inner.retire(&self.storage, &self.shared);
         // Either way this discards a role that was waiting for the writer.
         inner.next_role = (inner.writing || inner.held).then_some(Assignment::Rest);
+    }
+}
+
+impl Shared {
+    fn report_isr_change(&self, storage: &ReplicaStorage, node: NodeId, change: IsrChange) {
+        let Self { metrics, isr_log, .. } = self;
+        let joined = change == IsrChange::Joined;
+        let counter = if joined { &metrics.isr_expands } else { &metrics.isr_shrinks };
+        counter.increment(1);
+        isr_log.record(node, change, storage.topic(), storage.id().partition);
     }
 }
 
@@ -299,5 +286,14 @@ impl Inner {
             }
             Role::Following(following) => following.end(),
         }
+    }
+
+    /// Ends the role, and fails the requests that wait for it.
+    pub(super) fn retire(&mut self, storage: &ReplicaStorage, shared: &Shared) {
+        self.end_role();
+        self.writes.fail(&storage.not_leader_error());
+        self.fail_hung(storage, shared);
+        self.deletions.fail();
+        self.fetches.handle_change();
     }
 }

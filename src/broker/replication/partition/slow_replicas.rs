@@ -8,19 +8,9 @@ use super::{Partition, role::Role};
 use crate::leader::{Leader, SlowPolicy};
 
 impl Partition {
-    /// See [`Leader::slow_followers`]. Empty unless this replica leads.
-    pub fn slow_followers(&self) -> Vec<NodeId> {
-        self.inner.lock().role.leader().into_iter().flat_map(Leader::slow_followers).collect()
-    }
-
-    /// See [`Leader::absent_followers`]. Empty unless this replica leads.
-    pub fn absent_followers(&self) -> Vec<NodeId> {
-        self.inner.lock().role.leader().into_iter().flat_map(Leader::absent_followers).collect()
-    }
-
     /// See [`Leader::overdue_followers`]. Empty unless this replica leads.
     pub fn overdue_followers(&self) -> Vec<NodeId> {
-        let inner = self.inner.lock();
+        let inner = self.state.lock();
         let now_ms = self.shared.now_ms();
         inner
             .role
@@ -36,7 +26,7 @@ impl Partition {
         let can_leave = |leader: &Leader| leader.registration().isr.len() > leader.quorum();
         is_judged
             && self.io().holds_clients(timeout)
-            && self.inner.lock().role.leader().is_some_and(can_leave)
+            && self.state.lock().role.leader().is_some_and(can_leave)
     }
 
     /// Whether its disk's reads hang. Any other ISR member is then a better leader.
@@ -65,7 +55,7 @@ impl Partition {
             // A single successor is no quorum, so the ISR keeps this replica, which leads again if
             // the others have died. The index spreads the partitions over the successors.
             let in_sync: Vec<_> = lost.iter().filter(|id| registration.isr.contains(id)).collect();
-            let index = (self.id.partition.0.unsigned_abs() as usize).checked_rem(in_sync.len());
+            let index = (self.id().partition.0.unsigned_abs() as usize).checked_rem(in_sync.len());
             let Some(index) = index else { return false };
             leader.resign([*in_sync[index]].into());
             true
@@ -78,7 +68,7 @@ impl Partition {
     }
 
     fn tell_leader<T>(self: &Arc<Self>, tell: impl FnOnce(&mut Leader) -> T) -> Option<T> {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         let Role::Leading(leading) = &mut inner.role else { return None };
         let result = tell(&mut leading.core);
         // These inputs carry no time, so the verdicts and the high watermark are updated here.

@@ -7,7 +7,7 @@ use ottla_core::base::{LeaderEpoch, NodeId, Offset};
 use ottla_metadata::LogReport;
 use tracing::error;
 
-use super::{Inner, Partition, role::Role};
+use super::{Inner, Partition, ReplicaStorage, role::Role};
 use crate::log_report;
 
 /// What the metadata says about the replica, besides its role.
@@ -37,16 +37,10 @@ pub(super) enum Conflict {
 }
 
 impl Partition {
-    /// The committed offsets that this follower has and its leader lacks.
-    pub fn conflict(&self) -> Option<Range<Offset>> {
-        let Role::Following(following) = &self.inner.lock().role else { return None };
-        following.core.conflict()
-    }
-
-    /// Gives up the offsets of [`Self::conflict`], and returns them. They are kept in `*.discarded`
-    /// files.
+    /// Gives up the offsets of [`super::ReplicaState::conflict`], and returns them. They are kept in
+    /// `*.discarded` files.
     pub fn accept_conflict(self: &Arc<Self>) -> Option<Range<Offset>> {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         let Role::Following(following) = &mut inner.role else { return None };
         let dropped = following.core.conflict()?;
         following.conflict = Conflict::Accepted(following.core.leader_epoch());
@@ -57,7 +51,7 @@ impl Partition {
 
     /// `None` unless the partition is leaderless and the log's end can no longer change.
     pub fn log_report(&self) -> Option<LogReport> {
-        let inner = self.inner.lock();
+        let inner = self.state.lock();
         let log = self.log();
         let is_idle = matches!(inner.role, Role::Idle) && !inner.writing && !log.is_offline();
         let leader_epoch = inner.standing.leaderless_in.filter(|_| is_idle)?;
@@ -65,55 +59,48 @@ impl Partition {
         let is_current = inner.mirror.as_deref().is_none_or(|mirror| log.is_prepared_for(mirror));
         let high_watermark = if is_current { inner.high_watermark } else { Offset::ZERO };
         let flushes = inner.config.flush_messages <= 1;
-        Some(log_report(self.id, leader_epoch, &log, high_watermark, flushes))
+        Some(log_report(self.id(), leader_epoch, &log, high_watermark, flushes))
     }
 
     /// Returns whether the value changed.
     pub(crate) fn set_repairing(self: &Arc<Self>, is_repairing: bool) -> bool {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         let was_repairing = std::mem::replace(&mut inner.is_repairing, is_repairing);
         self.follow_on(inner);
         was_repairing != is_repairing
     }
 
-    pub(crate) fn is_repairing(&self) -> bool {
-        self.inner.lock().is_repairing
-    }
-
-    /// Whether the metadata lists this replica in the ISR.
-    pub fn is_in_sync(&self) -> bool {
-        self.inner.lock().standing.is_in_sync
-    }
-
     /// Call before the role of the same image is assigned.
     pub(crate) fn set_standing(&self, standing: Standing) {
-        let mut inner = self.inner.lock();
+        let mut inner = self.state.lock();
         inner.may_be_restored &= !standing.is_in_sync;
         inner.standing = standing;
         // An in-sync replica's lost tail may be cleared before its leadership starts.
         inner.may_lack_records |= inner.role.leader().is_none() && self.log().lost_tail().is_some();
     }
+}
 
+impl Inner {
     /// Passes the standing to the follower's core, and logs a new conflict.
-    pub(super) fn apply_standing(&self, inner: &mut Inner, now_ms: u64) {
-        let Role::Following(following) = &mut inner.role else { return };
+    pub(super) fn apply_standing(&mut self, storage: &ReplicaStorage, now_ms: u64) {
+        let Role::Following(following) = &mut self.role else { return };
         let core = &mut following.core;
         // An ISR member keeps following during a repair, because commits wait for it.
-        core.set_paused(inner.is_repairing && !inner.standing.is_in_sync, now_ms);
+        core.set_paused(self.is_repairing && !self.standing.is_in_sync, now_ms);
         // The operator's consent covers one leader epoch, and ends once the logs agree.
         let is_accepted =
             following.conflict == Conflict::Accepted(core.leader_epoch()) && !core.is_following();
-        core.protect_commits(inner.standing.unclean_epoch.filter(|_| !is_accepted));
+        core.protect_commits(self.standing.unclean_epoch.filter(|_| !is_accepted));
         match core.conflict() {
             None if !is_accepted => following.conflict = Conflict::None,
             Some(offsets) if following.conflict != Conflict::Logged => {
                 following.conflict = Conflict::Logged;
                 error!(
-                    log = self.log().name(), leader = %following.leader,
+                    log = storage.log().name(), leader = %following.leader,
                     from = %offsets.start, to = %offsets.end,
                     "the leader lacks committed records of this replica, which keeps them and stops \
                      following. Compare the replicas with `ottla topic damage {}`",
-                    self.topic
+                    storage.topic()
                 );
             }
             _ => {}

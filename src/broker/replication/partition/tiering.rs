@@ -20,7 +20,7 @@ use crate::{
 const ISR_POLL: Duration = Duration::from_millis(20);
 
 impl Inner {
-    fn leader_in(&self, epoch: LeaderEpoch) -> Result<&Leader, FetchError> {
+    pub(super) fn leader_in(&self, epoch: LeaderEpoch) -> Result<&Leader, FetchError> {
         self.role
             .leader()
             .filter(|leader| leader.leader_epoch() == epoch)
@@ -37,11 +37,11 @@ impl Partition {
         request: &ExportRequest,
         cursor: &ExportCursor,
     ) -> Result<Option<Exported>, FetchError> {
-        let committed = self.inner.lock().leader_in(epoch)?.settled_high_watermark();
+        let committed = self.state.lock().leader_in(epoch)?.settled_high_watermark();
         let Some(committed) = committed else { return Ok(None) };
-        let exported = self.with_log(|log| log.export(request, cursor, committed));
+        let exported = self.storage.with_log(|log| log.export(request, cursor, committed));
         // A follower may have truncated the log meanwhile.
-        self.inner.lock().leader_in(epoch)?;
+        self.state.lock().leader_in(epoch)?;
         Ok(exported?)
     }
 
@@ -52,10 +52,10 @@ impl Partition {
         newest_ms: Option<i64>,
         now_ms: i64,
     ) -> Result<u64, LogError> {
-        let committed = self.known_high_watermark();
-        let freed = self.with_log(|log| log.evict(copy, newest_ms, committed, now_ms))?;
+        let committed = self.state.known_high_watermark();
+        let freed = self.storage.with_log(|log| log.evict(copy, newest_ms, committed, now_ms))?;
         if freed > 0 {
-            self.lead_on(&mut self.inner.lock());
+            self.lead_on(&mut self.state.lock());
         }
         Ok(freed)
     }
@@ -77,14 +77,10 @@ impl Partition {
         };
         let start = self.io().background.run(delete).await.or(Err(FetchError::NotLeader))??;
         self.checkpoint_for_leader().await.or(Err(FetchError::NotLeader))??;
-        while !self.isr_has_log_start(epoch)? {
+        while !self.state.isr_has_log_start(epoch)? {
             tokio::time::sleep(ISR_POLL).await;
         }
         Ok(start)
-    }
-
-    fn isr_has_log_start(&self, epoch: LeaderEpoch) -> Result<bool, FetchError> {
-        self.inner.lock().leader_in(epoch).map(Leader::isr_has_log_start)
     }
 
     /// Deletes the evicted offsets if tiering was turned off since they were evicted. Every replica
@@ -96,8 +92,8 @@ impl Partition {
         }
         let start = log.log_start_offset();
         info!(log = log.name(), %start, "tiering was turned off, which deleted the earlier records");
-        self.request_retention(false);
-        let mut inner = self.inner.lock();
+        self.storage.request_retention(false);
+        let mut inner = self.state.lock();
         if let Role::Leading(leading) = &mut inner.role {
             leading.core.handle_log_start(start);
         }
@@ -122,9 +118,9 @@ impl Partition {
 
     /// Blocks.
     fn history_frame(&self, stream: &Downstream, subscribe: &Subscribe) -> Result<Bytes, Refusal> {
-        let history = self.with_log(Log::history).or(Err(Refusal::Storage))?;
+        let history = self.storage.with_log(Log::history).or(Err(Refusal::Storage))?;
         // Checked after the read: once the leadership has ended, the log may have been truncated.
-        self.inner.lock().leader_in(subscribe.leader_epoch).or(Err(Refusal::NotLeader))?;
+        self.state.lock().leader_in(subscribe.leader_epoch).or(Err(Refusal::NotLeader))?;
         // If the evicted records were deleted meanwhile, the next subscription needs no history.
         let history = history.ok_or(Refusal::OffsetOutOfRange)?;
         let frame = HistoryReply(subscribe.session, history).encode();

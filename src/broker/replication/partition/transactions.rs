@@ -124,6 +124,27 @@ impl TxnGuards {
             true
         });
     }
+
+    /// Calls `write` if `check` passes. Only the writer calls this.
+    pub(super) fn write_checked<T>(
+        &self,
+        log: &Log,
+        check: &WriteCheck,
+        write: impl FnOnce() -> Result<T, AppendError>,
+    ) -> Result<T, AppendError> {
+        match check {
+            WriteCheck::Batch(guard) => guard.check(log).and_then(|()| write()),
+            WriteCheck::Marker(marker) => {
+                check_marker(log, marker)?;
+                // A marker that was not written ends no transaction, so it revokes no guard.
+                write().inspect(|_| self.revoke(marker))
+            }
+            &WriteCheck::LogEnd(found) => match log.log_end_offset() {
+                end if end == found => write(),
+                end => Err(ottla_log::AppendError::UnexpectedOffset { found, end }.into()),
+            },
+        }
+    }
 }
 
 impl Partition {
@@ -136,7 +157,7 @@ impl Partition {
         protocol: TxnProtocol,
     ) -> Result<TxnGuard, AppendError> {
         let (leader_epoch, is_read_only) = {
-            let inner = self.inner.lock();
+            let inner = self.state.lock();
             (inner.role.leader().map(Leader::leader_epoch), inner.read_only_phase().is_some())
         };
         let Some(leader_epoch) = leader_epoch else {
@@ -154,7 +175,7 @@ impl Partition {
         let rejections = &self.shared.rejections;
         let now_ms = self.shared.now_ms();
         let may_overtake =
-            rejections.may_overtake(self.destination(), batch.bytes(), false, now_ms);
+            rejections.may_overtake(self.storage.destination(), batch.bytes(), false, now_ms);
         let origin = if may_overtake { Origin::ClientAfterRefusal } else { Origin::Client };
         Ok(TxnGuard { batch, protocol, leader_epoch, origin, ticket })
     }
@@ -185,37 +206,10 @@ impl Partition {
         self.append_checked(None, check, vec![batch], carrier, Acks::All, Origin::Coordinator)
     }
 
-    /// Calls `write` if `check` passes. Only the writer calls this.
-    pub(super) fn write_checked<T>(
-        &self,
-        log: &Log,
-        check: &WriteCheck,
-        write: impl FnOnce() -> Result<T, AppendError>,
-    ) -> Result<T, AppendError> {
-        match check {
-            WriteCheck::Batch(guard) => guard.check(log).and_then(|()| write()),
-            WriteCheck::Marker(marker) => {
-                check_marker(log, marker)?;
-                // A marker that was not written ends no transaction, so it revokes no guard.
-                write().inspect(|_| self.txn_guards.revoke(marker))
-            }
-            &WriteCheck::LogEnd(found) => match log.log_end_offset() {
-                end if end == found => write(),
-                end => Err(ottla_log::AppendError::UnexpectedOffset { found, end }.into()),
-            },
-        }
-    }
-
     /// The records between the last stable offset and the high watermark.
     pub fn last_stable_offset_lag(&self) -> i64 {
-        let inner = self.inner.lock();
-        inner.high_watermark.since(self.last_stable_offset(&inner, inner.high_watermark))
-    }
-
-    /// Whether an open transaction has had no write for more than `timeout_ms`.
-    pub fn has_late_transaction(&self, timeout_ms: i64) -> bool {
-        let is_late = |write_ms| self.shared.clock.wall_ms().saturating_sub(write_ms) > timeout_ms;
-        self.log().oldest_open_write_ms().is_some_and(is_late)
+        let inner = self.state.lock();
+        inner.high_watermark.since(inner.last_stable_offset(&self.storage, inner.high_watermark))
     }
 }
 

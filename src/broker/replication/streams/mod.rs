@@ -88,7 +88,7 @@ mod tests {
         let partition = replica(&SimDir::new(), TopicConfig::default(), blocking);
         let registration =
             Registration { replicas: [NODE, FOLLOWER].into(), ..registration(0, &[NODE]) };
-        partition.assign(Assignment::Lead(registration, Vec::new()), partition.config());
+        partition.assign(Assignment::Lead(registration, Vec::new()), partition.state().config());
         partition
     }
 

@@ -20,7 +20,7 @@ async fn a_replica_in_an_offline_directory_may_not_be_in_sync() {
         let batch = Batch { metadata_version: 1, records: vec![other.into(), change.into()] };
         let image = image(topic, 1).apply(2, &batch).0;
         let partitions = opened(&[SimDir::named("-a")], &image).await;
-        let registration = partitions.lookup(at).unwrap().registration().unwrap();
+        let registration = partitions.lookup(at).unwrap().state().registration().unwrap();
         assert_eq!(registration.active.contains_key(&NodeId(2)), is_active);
     }
 }

@@ -47,6 +47,13 @@ use super::{
     throttle::Throttles,
 };
 
+impl Partition {
+    /// [`Self::assign_with`] for a partition that was never a mirror.
+    pub(crate) fn assign(self: &Arc<Self>, assignment: Assignment, config: Arc<TopicConfig>) {
+        self.assign_with(assignment, None, config);
+    }
+}
+
 /// A replica without a role.
 pub(super) fn replica(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> Arc<Partition> {
     replica_in(LogDirectory::open(Arc::new(dir.clone())).unwrap(), config, blocking)

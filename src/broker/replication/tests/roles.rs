@@ -5,7 +5,8 @@ use super::*;
 /// A partition that this node leads alone.
 fn partition(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> Arc<Partition> {
     let partition = replica(dir, config, blocking);
-    partition.assign(Assignment::Lead(registration(0, &[NODE]), Vec::new()), partition.config());
+    partition
+        .assign(Assignment::Lead(registration(0, &[NODE]), Vec::new()), partition.state().config());
     partition
 }
 
@@ -23,7 +24,7 @@ async fn who_is_elected_out_of_sync_says_so() {
     let partition = replica(&SimDir::new(), TopicConfig::default(), Blocking::inline());
     let lead = |epoch, recovering, replicas: &[NodeId]| {
         let registration = Registration { recovering, ..registration(epoch, replicas) };
-        partition.assign(Assignment::Lead(registration, Vec::new()), partition.config());
+        partition.assign(Assignment::Lead(registration, Vec::new()), partition.state().config());
     };
     lead(0, false, &[NODE, NodeId(2)]);
     lead(1, true, &[NODE]);
@@ -38,8 +39,10 @@ async fn a_write_outlives_the_replica_that_it_waited_for() {
     let other = NodeId(2);
     let partition = replica(&SimDir::new(), TopicConfig::default(), Blocking::inline());
     let lead = |epoch, isr: &[NodeId]| {
-        partition
-            .assign(Assignment::Lead(registration(epoch, isr), Vec::new()), partition.config());
+        partition.assign(
+            Assignment::Lead(registration(epoch, isr), Vec::new()),
+            partition.state().config(),
+        );
     };
     lead(0, &[NODE, other]);
     let mut waiting =
@@ -53,7 +56,8 @@ async fn a_write_outlives_the_replica_that_it_waited_for() {
 #[tokio::test]
 async fn what_was_written_for_one_epoch_is_not_written_in_the_next() {
     let partition = replica(&SimDir::new(), TopicConfig::default(), Blocking::inline());
-    partition.assign(Assignment::Lead(registration(4, &[NODE]), Vec::new()), partition.config());
+    partition
+        .assign(Assignment::Lead(registration(4, &[NODE]), Vec::new()), partition.state().config());
     let append = async |epoch| {
         let (epoch, acks, origin) = (LeaderEpoch(epoch), Acks::Leader, Origin::Coordinator);
         partition.append_in(epoch, vec![batch()], Carrier::default(), acks, origin).await.unwrap()
@@ -91,7 +95,7 @@ async fn a_batch_that_was_in_flight_behind_a_refused_one_is_to_be_sent_again() {
         let replicas = [NODE, NodeId(2)].into();
         let alone = registration(epoch, &[NODE]);
         let registration = Registration { replicas, min_insync_replicas, ..alone };
-        partition.assign(Assignment::Lead(registration, Vec::new()), partition.config());
+        partition.assign(Assignment::Lead(registration, Vec::new()), partition.state().config());
     };
     assert!(matches!(append(0, Acks::All).await, Err(AppendError::NotLeader)));
     lead(0, 1);
@@ -117,7 +121,7 @@ async fn an_unknown_producer_is_held_back_only_by_a_new_leader_and_only_once() {
     let leader = |epoch| {
         let partition = replica(&SimDir::new(), TopicConfig::default(), Blocking::inline());
         let lead = Assignment::Lead(registration(epoch, &[NODE]), Vec::new());
-        partition.assign(lead, partition.config());
+        partition.assign(lead, partition.state().config());
         async move |sequence| {
             let batches = vec![sequenced(sequence)];
             match partition.append(batches, Carrier::default(), Acks::All, Origin::Client).await {
@@ -195,11 +199,11 @@ async fn a_follower_keeps_what_its_leader_has() {
         leader_epoch: LeaderEpoch(1),
         broker_epoch: BrokerEpoch(1),
     };
-    partition.assign(follow, partition.config());
-    assert_eq!(partition.apply_retention(later_ms).unwrap(), 0);
+    partition.assign(follow, partition.state().config());
+    assert_eq!(partition.apply_retention(later_ms, true).unwrap(), 0);
     let lead = Assignment::Lead(registration(2, &[NODE]), Vec::new());
-    partition.assign(lead, partition.config());
-    assert!(partition.apply_retention(later_ms).unwrap() > 0);
+    partition.assign(lead, partition.state().config());
+    assert!(partition.apply_retention(later_ms, true).unwrap() > 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -214,7 +218,10 @@ async fn a_new_leader_does_not_say_where_records_end_before_it_knows() {
     drop(first);
     dir.kill();
     let second = replica(&dir, TopicConfig::default(), Blocking::inline());
-    second.assign(Assignment::Lead(registration(1, &[NODE, other]), Vec::new()), second.config());
+    second.assign(
+        Assignment::Lead(registration(1, &[NODE, other]), Vec::new()),
+        second.state().config(),
+    );
     let end = second.visible_end(Isolation::ReadUncommitted);
     assert!(matches!(end, Err(FetchError::OffsetNotAvailable)), "{end:?}");
     let follow = Assignment::Follow {
@@ -222,7 +229,7 @@ async fn a_new_leader_does_not_say_where_records_end_before_it_knows() {
         leader_epoch: LeaderEpoch(2),
         broker_epoch: BrokerEpoch(1),
     };
-    second.assign(follow, second.config());
+    second.assign(follow, second.state().config());
     // A follower that no leader has spoken to may hold what was never committed.
     let fetched =
         second.fetch(Offset(0), 100, true, Isolation::ReadUncommitted, Source::AnyReplica);

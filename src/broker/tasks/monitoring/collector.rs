@@ -114,9 +114,9 @@ impl Collector {
     fn summary(&self) -> NodeFigures {
         let mut replicas = self.partitions.all();
         let held = replicas.len() + self.partitions.offline_count();
-        replicas.retain(|replica| !replica.is_offline());
-        let leaders = replicas.iter().filter(|replica| replica.leader_epoch().is_some());
-        let below = replicas.iter().filter(|replica| replica.is_under_min_isr());
+        replicas.retain(|replica| !replica.storage().is_offline());
+        let leaders = replicas.iter().filter(|replica| replica.state().leader_epoch().is_some());
+        let below = replicas.iter().filter(|replica| replica.state().is_under_min_isr());
         let follower = |(node, lag): (NodeId, Lag)| {
             let Lag { records, bytes, time_ms } = lag;
             LagFigures { node: node.0, records, bytes, time_ms }
@@ -144,9 +144,10 @@ impl Collector {
     fn replicas(&self, render: &mut Render) {
         let mut replicas = self.partitions.all();
         let held = replicas.len() + self.partitions.offline_count();
-        replicas.retain(|replica| !replica.is_offline());
-        let leaders = replicas.iter().filter(|replica| replica.leader_epoch().is_some()).count();
-        let below = replicas.iter().filter(|replica| replica.is_under_min_isr()).count();
+        replicas.retain(|replica| !replica.storage().is_offline());
+        let leaders =
+            replicas.iter().filter(|replica| replica.state().leader_epoch().is_some()).count();
+        let below = replicas.iter().filter(|replica| replica.state().is_under_min_isr()).count();
         render.gauge(
             "ottla_replicas",
             "Replicas of this node that are online.",
@@ -171,7 +172,7 @@ impl Collector {
             "ottla_at_min_isr_partitions",
             "Partitions led by this node that have exactly min.insync.replicas in sync.",
             &[],
-            replicas.iter().filter(|replica| replica.is_at_min_isr()).count() as f64,
+            replicas.iter().filter(|replica| replica.state().is_at_min_isr()).count() as f64,
         );
         self.followers(&replicas, render);
         slow_followers::render(&replicas, self.cluster.local.transport(), render);
@@ -222,13 +223,14 @@ impl Collector {
     fn transactions(&self, replicas: &[Arc<Partition>], render: &mut Render) {
         let config = TransactionConfig::resolve(self.config.layers(&(), &()));
         let timeout_ms = i64::from(config.max_timeout_ms) + LATE_TRANSACTION_PADDING_MS;
-        let led = || replicas.iter().filter(|replica| replica.leader_epoch().is_some());
+        let led = || replicas.iter().filter(|replica| replica.state().leader_epoch().is_some());
         render.gauge(
             "ottla_partitions_with_late_transactions",
             "Partitions led by this node with an open transaction that has had no write for \
              transaction.max.timeout.ms plus five minutes.",
             &[],
-            led().filter(|replica| replica.has_late_transaction(timeout_ms)).count() as f64,
+            led().filter(|replica| replica.storage().has_late_transaction(timeout_ms)).count()
+                as f64,
         );
         render.gauge(
             "ottla_last_stable_offset_lag_records",
@@ -242,7 +244,7 @@ impl Collector {
     /// The lag of this node's followers, and its own lag as a follower.
     fn followers(&self, replicas: &[Arc<Partition>], render: &mut Render) {
         let image = self.published.image();
-        let led = replicas.iter().filter(|replica| replica.leader_epoch().is_some());
+        let led = replicas.iter().filter(|replica| replica.state().leader_epoch().is_some());
         let led: Vec<_> = led.filter_map(|replica| image.partition(replica.id())).collect();
         render.gauge(
             "ottla_under_replicated_partitions",
@@ -261,7 +263,8 @@ impl Collector {
             "ottla_follower_max_lag_records",
             "Largest distance from a follower on this node to its leader's high watermark.",
             &[],
-            replicas.iter().filter_map(|it| it.follower_lag_records()).max().unwrap_or(0) as f64,
+            replicas.iter().filter_map(|it| it.state().follower_lag_records()).max().unwrap_or(0)
+                as f64,
         );
         for (node, lag) in behind(replicas) {
             let node = node.to_string();
@@ -446,7 +449,7 @@ fn damage(replicas: &[Arc<Partition>], render: &mut Render) {
     count(
         "ottla_conflicting_replicas",
         "Followers on this node that stopped because their leader lacks committed records.",
-        |replica| replica.conflict().is_some(),
+        |replica| replica.state().conflict().is_some(),
     );
 }
 

@@ -72,7 +72,8 @@ impl PartitionSeries<'_> {
         if state.leader.map_or(self.is_controller, |leader| leader == self.node) {
             gauges.add_state(state);
         }
-        let Some(replica) = self.partitions.lookup(id).filter(|it| !it.is_offline()) else {
+        let Some(replica) = self.partitions.lookup(id).filter(|it| !it.storage().is_offline())
+        else {
             return;
         };
         // The high watermark is read first, so that it never exceeds the log end offset.
@@ -132,7 +133,7 @@ impl Gauges<'_> {
     }
 
     fn add_leadership(&mut self, replica: &Partition) {
-        let Some(high_watermark) = replica.high_watermark() else { return };
+        let Some(high_watermark) = replica.state().high_watermark() else { return };
         self.add(
             "ottla_partition_high_watermark",
             "The leader's high watermark.",
@@ -151,12 +152,12 @@ impl Gauges<'_> {
         self.add(
             "ottla_partition_at_min_isr",
             "Whether exactly min.insync.replicas replicas are in sync.",
-            replica.is_at_min_isr(),
+            replica.state().is_at_min_isr(),
         );
         self.add(
             "ottla_partition_under_min_isr",
             "Whether fewer than min.insync.replicas replicas are in sync.",
-            replica.is_under_min_isr(),
+            replica.state().is_under_min_isr(),
         );
     }
 

@@ -21,8 +21,8 @@ pub(super) fn render(
     let links = transport.map(Transport::links).unwrap_or_default();
     let mut counts = BTreeMap::<(NodeId, &str), u32>::new();
     for replica in replicas {
-        for follower in replica.slow_followers() {
-            let is_subscribed = !replica.absent_followers().contains(&follower);
+        for follower in replica.state().slow_followers() {
+            let is_subscribed = !replica.state().absent_followers().contains(&follower);
             *counts.entry((follower, resource(follower, is_subscribed, &links))).or_default() += 1;
         }
     }

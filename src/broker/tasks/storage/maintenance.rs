@@ -147,13 +147,13 @@ fn apply_retention(
 ) {
     for (partition, by_time) in replicas {
         let log = partition.log();
-        if !directory.stores(&log) || partition.is_offline() {
+        if !directory.stores(&log) || partition.storage().is_offline() {
             continue;
         }
         if by_time {
             log.expire_producers(now_ms);
         }
-        match partition.apply_retention_with(now_ms, by_time) {
+        match partition.apply_retention(now_ms, by_time) {
             // A closed log was deleted or reassigned after the replicas were listed.
             Ok(0) | Err(LogError::Closed(_)) => {}
             Ok(segments) => info!(log = log.name(), segments, "removed old segments"),

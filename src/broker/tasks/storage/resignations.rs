@@ -179,7 +179,7 @@ impl Resignations {
             let count = resigned.len();
             for replica in replicas {
                 // If the leadership returns while the fault lasts, the others have it too.
-                let Some(epoch) = replica.leader_epoch() else { continue };
+                let Some(epoch) = replica.state().leader_epoch() else { continue };
                 let may_resign = resigned.get(&replica.id()).is_none_or(|first| *first == epoch)
                     && !Bug::CutLeaderStays.is_planted();
                 if replica.handle_unreachable(&unreachable, may_resign) {

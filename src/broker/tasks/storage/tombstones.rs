@@ -106,7 +106,8 @@ impl Tombstones {
     /// Serves a peer's query.
     pub(crate) async fn report(&self, query: CompactionQuery) -> Offset {
         // A log that the leader has not confirmed may still be truncated below its cleaner point.
-        let is_confirmed = |it: &Arc<Partition>| it.confirmed_epoch() == Some(query.leader_epoch);
+        let is_confirmed =
+            |it: &Arc<Partition>| it.state().confirmed_epoch() == Some(query.leader_epoch);
         let Some(partition) = self.compacted(query.id).filter(is_confirmed) else {
             return Offset::ZERO;
         };

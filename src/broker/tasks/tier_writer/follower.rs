@@ -18,13 +18,13 @@ pub(super) async fn follow(local: &mut Local, follower: &mut Follower, generatio
         follower.handle_failed_read(offset);
     }
     loop {
-        let follows = local.is_wanted() && local.partition.leader_epoch().is_none();
-        let confirmed = local.partition.confirmed_epoch().filter(|_| follows);
+        let follows = local.is_wanted() && local.partition.state().leader_epoch().is_none();
+        let confirmed = local.partition.state().confirmed_epoch().filter(|_| follows);
         let now = local.shared.now();
         let log = local.snapshot(now);
         let inputs = Inputs { log: &log, policy: &settings.policy, now };
         let action: Action<Version> =
-            follower.next(inputs, confirmed.map(fence), local.partition.is_in_sync());
+            follower.next(inputs, confirmed.map(fence), local.partition.state().is_in_sync());
         if let Some(loss) = follower.poll_loss() {
             report(local, loss);
         }

@@ -40,7 +40,7 @@ pub(super) async fn lead(
         let log = local.snapshot(now);
         // After the snapshot, which is of this leadership only if that has not ended.
         let is_current = local.is_wanted()
-            && local.partition.leader_epoch() == Some(leader_epoch)
+            && local.partition.state().leader_epoch() == Some(leader_epoch)
             && local.place(&settings) == place
             && local.shared.remote.claimed().ok().is_none_or(|it| it.generation == generation);
         if !is_current {
@@ -89,7 +89,7 @@ pub(super) async fn lead(
                 time::sleep(SLOW_ACTION_INTERVAL).await;
                 let now = local.shared.now();
                 let log = local.snapshot(now);
-                if local.partition.leader_epoch() == Some(leader_epoch) {
+                if local.partition.state().leader_epoch() == Some(leader_epoch) {
                     reported.publish(local, &archiver, Inputs { log: &log, policy: &policy, now });
                     local.evict(&log, archiver.covered(), archiver.manifest(), &settings).await;
                 } else {
@@ -118,7 +118,7 @@ fn effective_policy<'a>(
     if policy.is_copy && log.local_start > log.start {
         // A node's file made a tiered topic compacted. A copy would replace the evicted records.
         policy.to_mut().is_copy = false;
-    } else if !policy.is_copy && local.partition.is_read_only_mirror() {
+    } else if !policy.is_copy && local.partition.state().is_read_only_mirror() {
         // A mirror keeps every record that its source has, so only the link deletes any.
         policy.to_mut().total = Retention::default();
     }

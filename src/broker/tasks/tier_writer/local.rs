@@ -54,13 +54,13 @@ impl Local {
                 claimed = self.shared.remote.wait() => claimed.generation,
                 _ = self.settings.changed() => continue,
                 // An archiver without the store still reports its lag, and applies retention.
-                () = time::sleep(CLAIM_WAIT), if is_tiered => match self.partition.leader_epoch() {
+                () = time::sleep(CLAIM_WAIT), if is_tiered => match self.partition.state().leader_epoch() {
                     Some(_) => NO_GENERATION,
                     None => continue,
                 },
             };
             // Boxed, so that an idle follower's task stays small.
-            match self.partition.leader_epoch() {
+            match self.partition.state().leader_epoch() {
                 Some(epoch) => {
                     Box::pin(leader::lead(&mut self, generation, epoch, follower.promote())).await;
                 }
@@ -70,7 +70,7 @@ impl Local {
     }
 
     pub(super) fn is_wanted(&self) -> bool {
-        self.settings.has_changed().is_ok() && !self.partition.is_offline()
+        self.settings.has_changed().is_ok() && !self.partition.storage().is_offline()
     }
 
     pub(super) fn settings(&self) -> Arc<TopicSettings> {
@@ -86,7 +86,7 @@ impl Local {
         let log = self.partition.log();
         let (start, local_start) = log.start_offsets();
         let stable = self.partition.stable_end();
-        let high_watermark = self.partition.known_high_watermark();
+        let high_watermark = self.partition.state().known_high_watermark();
         let (end, mirror) = (log.log_end_offset(), log.mirror_epochs());
         Replica {
             start,
@@ -157,7 +157,7 @@ impl Local {
     pub(super) async fn sleep(&mut self, wait: Wait, log: &Replica) {
         self.changes.reset(i64::try_from(wait.bytes).unwrap_or(i64::MAX));
         // Commits since the snapshot were not counted.
-        if self.partition.known_high_watermark() > log.high_watermark {
+        if self.partition.state().known_high_watermark() > log.high_watermark {
             let bytes = self.partition.log().bytes_from(log.high_watermark).max(1);
             self.changes.handle_bytes(i64::try_from(bytes).unwrap_or(i64::MAX));
         }

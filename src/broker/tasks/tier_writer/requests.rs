@@ -107,7 +107,7 @@ impl Requests {
     }
 
     fn check_leading(&self, local: &Local) -> Result<(), Failure> {
-        let leads = local.partition.leader_epoch() == Some(self.fence.leader_epoch);
+        let leads = local.partition.state().leader_epoch() == Some(self.fence.leader_epoch);
         (leads && local.is_wanted()).then_some(()).ok_or(Failure::Outdated)
     }
 

@@ -85,11 +85,11 @@ impl Rounds<'_> {
         let from = manifest.end_offset;
         // The size is an estimate, so only a much larger range is skipped unread.
         let is_large = partition.log().bytes_from(from) > 4 * max_bytes;
-        if is_large || partition.known_high_watermark() <= from {
+        if is_large || partition.state().known_high_watermark() <= from {
             return None;
         }
         // The time is after the first record's commit, and before any that is left out.
-        let (now_ms, end) = (shared.now().wall_ms, partition.known_high_watermark());
+        let (now_ms, end) = (shared.now().wall_ms, partition.state().known_high_watermark());
         if held.reaches(manifest, end) {
             return None;
         }

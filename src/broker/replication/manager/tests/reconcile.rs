@@ -41,7 +41,10 @@ async fn new_logs_are_spread_evenly_and_take_one_write_each_and_no_read_or_sync(
     partitions.reconcile(&image(TOPIC, 300)).await.unwrap();
     assert_eq!(counts(), [writes + 300, reads, syncs]);
     assert!(partitions.directories().iter().all(|directory| directory.logs().len() == 150));
-    assert_eq!(partitions.all().iter().filter(|one| one.leader_epoch().is_some()).count(), 300);
+    assert_eq!(
+        partitions.all().iter().filter(|one| one.state().leader_epoch().is_some()).count(),
+        300
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +98,7 @@ fn topics_of_logs(partitions: &Partitions) -> Vec<TopicId> {
 }
 
 fn leaders(partitions: &Partitions) -> usize {
-    partitions.all().iter().filter(|one| one.leader_epoch().is_some()).count()
+    partitions.all().iter().filter(|one| one.state().leader_epoch().is_some()).count()
 }
 
 #[tokio::test(start_paused = true)]

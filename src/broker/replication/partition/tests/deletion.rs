@@ -25,7 +25,7 @@ fn lead(partition: &Arc<Partition>, is_follower_active: bool) {
     let active = is_follower_active.then_some((FOLLOWER, BrokerEpoch(1))).into_iter().collect();
     let registration =
         Registration { replicas: [NODE, FOLLOWER].into(), active, ..registration(0, &[NODE]) };
-    partition.assign(Assignment::Lead(registration, Vec::new()), partition.config());
+    partition.assign(Assignment::Lead(registration, Vec::new()), partition.state().config());
 }
 
 /// A leader with five committed records, and the stream of a follower that has three of them.

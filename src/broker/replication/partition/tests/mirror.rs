@@ -70,7 +70,7 @@ fn new_replica() -> Arc<Partition> {
 
 fn assign(partition: &Arc<Partition>, epoch: i32, isr: &[NodeId], mirror: Option<MirrorPartition>) {
     let lead = Assignment::Lead(registration(epoch, isr), Vec::new());
-    partition.assign_with(lead, mirror, partition.config());
+    partition.assign_with(lead, mirror, partition.state().config());
 }
 
 async fn lead(partition: &Arc<Partition>, epoch: i32, it: MirrorPartition) -> Arc<dyn MirrorLog> {
@@ -88,7 +88,7 @@ fn produce(
 /// The log start offset, the high watermark and the log end offset.
 fn offsets(partition: &Partition) -> [i64; 3] {
     let log = partition.log();
-    [log.log_start_offset().0, partition.known_high_watermark().0, log.log_end_offset().0]
+    [log.log_start_offset().0, partition.state().known_high_watermark().0, log.log_end_offset().0]
 }
 
 #[tokio::test(start_paused = true)]
@@ -150,7 +150,7 @@ async fn each_phase_admits_only_its_writers() {
     stopping.append(Offset(5), vec![abort.into()]).await.unwrap();
     assert_eq!(stopping.open_transactions(), []);
     assert_eq!(stopping.end_before_epoch(LeaderEpoch(1)), Offset(5));
-    partition.apply_retention(i64::MAX / 2).unwrap();
+    partition.apply_retention(i64::MAX / 2, true).unwrap();
     assert_eq!(offsets(&partition), [0, 6, 6]);
 
     let (writable_epoch, copied_end) = (LeaderEpoch(3), Offset(5));
@@ -180,7 +180,7 @@ async fn a_promotion_waits_for_the_log_start_offset_of_the_isr_only() {
         partition.assign_with(
             Assignment::Lead(registration, Vec::new()),
             mirror,
-            partition.config(),
+            partition.state().config(),
         );
         let log = partition.mirror_log(LeaderEpoch(epoch)).await.unwrap();
         let stored = time::timeout(Duration::from_secs(5), log.delete_before(Offset(2))).await;
@@ -197,13 +197,13 @@ async fn only_the_link_frees_segments_until_the_promotion() {
     for base in 0..4 {
         log.append(Offset(base), vec![plain(base..base + 1)]).await.unwrap();
     }
-    assert_eq!(partition.apply_retention(later_ms).unwrap(), 0);
+    assert_eq!(partition.apply_retention(later_ms, true).unwrap(), 0);
     assert_eq!((offsets(&partition), partition.log().segment_count()), ([0, 4, 4], 4));
     log.delete_before(Offset(1)).await.unwrap();
     assert_eq!(partition.log().segment_count(), 3);
     // A follower only raises its log start offset, and leaves the segments to the retention task.
     partition.log().raise_start(Offset(2));
-    assert_eq!(partition.apply_retention(later_ms).unwrap(), 1);
+    assert_eq!(partition.apply_retention(later_ms, true).unwrap(), 1);
     assert_eq!(offsets(&partition), [2, 4, 4]);
 
     let (writable_epoch, copied_end) = (LeaderEpoch(1), Offset(4));
@@ -211,7 +211,7 @@ async fn only_the_link_frees_segments_until_the_promotion() {
     assign(&partition, 1, &[NODE], Some(MirrorPartition { phase, ..COPYING }));
     assert!(partition.mirror_log(writable_epoch).await.is_none());
     partition.log().set_config(brief);
-    assert_eq!(partition.apply_retention(later_ms).unwrap(), 2);
+    assert_eq!(partition.apply_retention(later_ms, true).unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,16 +243,16 @@ async fn a_replica_whose_disk_fails_during_the_preparation_takes_no_role() {
     dir.inject(SimFault { operation, path_contains, after: 0, errno: 5 });
     assign(&partition, 0, &[NODE], Some(COPYING));
     assert!(partition.mirror_log(LeaderEpoch(0)).await.is_none());
-    assert!(partition.is_offline() && partition.leader_epoch().is_none());
+    assert!(partition.storage().is_offline() && partition.state().leader_epoch().is_none());
 }
 
 /// Follows in `epoch`, with a subscription that the leader has accepted.
 async fn follow(partition: &Arc<Partition>, epoch: i32, mirror: MirrorPartition) -> Session {
     let (leader_epoch, broker_epoch) = (LeaderEpoch(epoch), BrokerEpoch(1));
     let follow = Assignment::Follow { leader: OTHER, leader_epoch, broker_epoch };
-    partition.assign_with(follow, Some(mirror), partition.config());
+    partition.assign_with(follow, Some(mirror), partition.state().config());
     partition.role_taken_up().await;
-    let session = match &partition.inner.lock().role {
+    let session = match &partition.state.lock().role {
         Role::Following(following) => following.core.session().unwrap(),
         role => panic!("{role:?}"),
     };
@@ -317,7 +317,7 @@ async fn a_truncation_into_evicted_records_waits_for_the_store_and_reopens_a_tra
         store.bucket.set_down(true);
         assign(&partition, 1, &[NODE], Some(truncated(2, 1)));
         time::sleep(Duration::from_secs(10)).await;
-        assert_eq!((partition.leader_epoch(), log.log_end_offset()), (None, end));
+        assert_eq!((partition.state().leader_epoch(), log.log_end_offset()), (None, end));
         store.bucket.set_down(false);
         partition.mirror_log(LeaderEpoch(1)).await.unwrap();
         assert_eq!((log.log_end_offset().0, log.first_unstable_offset(end)), expected);

@@ -52,13 +52,13 @@ fn follower(config: TopicConfig) -> Arc<Partition> {
     let partition = replica(&SimDir::new(), config, Blocking::inline());
     let follow =
         Assignment::Follow { leader: NodeId(2), leader_epoch: EPOCH, broker_epoch: BrokerEpoch(1) };
-    partition.assign(follow, partition.config());
+    partition.assign(follow, partition.state().config());
     partition
 }
 
 /// Its subscription that is not answered yet.
 fn session(partition: &Partition) -> Session {
-    let inner = partition.inner.lock();
+    let inner = partition.state.lock();
     let super::Role::Following(following) = &inner.role else { panic!("it follows") };
     following.core.session().expect("it has subscribed")
 }
@@ -82,13 +82,13 @@ async fn a_follower_that_begins_within_a_batch_serves_what_is_committed() {
     let partition = follower(TopicConfig::default());
     partition.answered(session(&partition), Answer::StartAt(Offset(100)));
     pause(10).await;
-    assert_eq!(partition.known_high_watermark(), Offset(100));
+    assert_eq!(partition.state().known_high_watermark(), Offset(100));
     partition.answered(session(&partition), Answer::Agreed);
     // The leader's log begins in the middle of a batch.
     push(&partition, 100, batch(98, 5), 103, 100);
     pause(10).await;
     assert_eq!(partition.log().log_start_offset(), Offset(100));
-    assert_eq!(partition.known_high_watermark(), Offset(103));
+    assert_eq!(partition.state().known_high_watermark(), Offset(103));
     let isolation = Isolation::ReadUncommitted;
     let fetched = partition.fetch(Offset(100), 1_000, true, isolation, Source::AnyReplica);
     assert!(fetched.unwrap().records.is_some());
@@ -112,7 +112,7 @@ async fn a_follower_whose_append_is_refused_follows_anew() {
     push(&partition, 2, batch(2, 1), 3, 0);
     pause(10).await;
     assert_eq!(partition.log().log_end_offset(), Offset(3));
-    assert_eq!(partition.known_high_watermark(), Offset(3));
+    assert_eq!(partition.state().known_high_watermark(), Offset(3));
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,10 +121,14 @@ async fn a_leader_that_wrote_nothing_has_nothing_to_cut_when_it_follows() {
     partition.answered(session(&partition), Answer::Agreed);
     push(&partition, 0, batch(0, 1), 1, 0);
     pause(10).await;
-    partition.assign(Assignment::Lead(registration(4, &[NODE]), Vec::new()), partition.config());
+    partition
+        .assign(Assignment::Lead(registration(4, &[NODE]), Vec::new()), partition.state().config());
     assert_eq!(partition.log().latest_epoch(), Some(LeaderEpoch(4)));
     let (leader, leader_epoch, broker_epoch) = (NodeId(2), LeaderEpoch(5), BrokerEpoch(1));
-    partition.assign(Assignment::Follow { leader, leader_epoch, broker_epoch }, partition.config());
+    partition.assign(
+        Assignment::Follow { leader, leader_epoch, broker_epoch },
+        partition.state().config(),
+    );
     assert_eq!(partition.log().latest_epoch(), Some(EPOCH));
 }
 
@@ -180,7 +184,8 @@ async fn retries_of_internal_writers_do_not_accumulate_while_the_disk_hangs() {
     let delay = FurtherDelay::default();
     let disk = Blocking::slowed(1, Duration::ZERO, delay.clone());
     let partition = replica(&SimDir::new(), TopicConfig::default(), disk);
-    partition.assign(Assignment::Lead(registration(1, &[NODE]), Vec::new()), partition.config());
+    partition
+        .assign(Assignment::Lead(registration(1, &[NODE]), Vec::new()), partition.state().config());
     delay.set(Duration::from_secs(3_600));
     let append = |memory, origin| {
         partition.append(vec![tests::batch()], Carrier { bytes: 1, memory }, Acks::All, origin)
@@ -192,7 +197,7 @@ async fn retries_of_internal_writers_do_not_accumulate_while_the_disk_hangs() {
         pause(11_000).await;
         drop(append(None, Origin::Coordinator));
     }
-    assert!(partition.inner.lock().pending.len() <= 4);
+    assert!(partition.state.lock().appends.len() <= 4);
     delay.set(Duration::ZERO);
     assert_eq!(awaited.await.unwrap().unwrap().base_offset, Offset(1));
 }
@@ -202,7 +207,7 @@ async fn who_waits_for_a_leader_that_was_cut_off_is_sent_away() {
     let partition = replica(&SimDir::new(), TopicConfig::default(), Blocking::inline());
     let lead = |epoch, isr: &[NodeId]| {
         let lead = Assignment::Lead(registration(epoch, isr), Vec::new());
-        partition.assign(lead, partition.config());
+        partition.assign(lead, partition.state().config());
     };
     let append =
         || partition.append(vec![tests::batch()], Carrier::default(), Acks::All, Origin::Client);
@@ -235,7 +240,7 @@ async fn a_follower_that_hears_first_of_its_new_leader_is_served_as_soon_as_that
     let throttles = Arc::clone(&partition.shared.throttles);
     let stream = Arc::new(Downstream::new(node, StreamClass::Replica, throttles));
     let serves = || {
-        let inner = partition.inner.lock();
+        let inner = partition.state.lock();
         matches!(&inner.role, super::Role::Leading(leading) if leading.core.waits_for(node)
             && !leading.core.misses_replica())
     };
@@ -251,7 +256,7 @@ async fn a_follower_that_hears_first_of_its_new_leader_is_served_as_soon_as_that
     };
     let lead = |epoch| {
         let registration = registration(epoch, &[NODE, node]);
-        partition.assign(Assignment::Lead(registration, Vec::new()), partition.config());
+        partition.assign(Assignment::Lead(registration, Vec::new()), partition.state().config());
     };
     subscribe(1, EPOCH.0 + 1);
     lead(EPOCH.0 + 1);
@@ -282,7 +287,7 @@ async fn an_only_replica_reports_an_unclean_election_if_it_had_lost_its_tail() {
         partition.log().clear_lost_tail().unwrap();
         let mut elected = registration(4, &[NODE]);
         elected.recovering = true;
-        partition.assign(Assignment::Lead(elected, Vec::new()), partition.config());
+        partition.assign(Assignment::Lead(elected, Vec::new()), partition.state().config());
         assert_eq!(logs.text().contains("unclean election"), has_lost_tail);
     }
 }
@@ -308,7 +313,7 @@ async fn a_fetch_session_learns_of_a_write_before_it_is_acknowledged() {
         let config = TopicConfig { flush_messages, ..TopicConfig::default() };
         let partition = replica(&SimDir::new(), config, Blocking::inline());
         let lead = Assignment::Lead(registration(0, &[NODE]), Vec::new());
-        partition.assign(lead, partition.config());
+        partition.assign(lead, partition.state().config());
         let session = Arc::new(PromptSession::default());
         let request = ReadRequest {
             from: Offset::ZERO,

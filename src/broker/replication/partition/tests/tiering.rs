@@ -40,13 +40,13 @@ fn tiered() -> Arc<Partition> {
 fn lead(partition: &Arc<Partition>, epoch: i32) {
     let registration =
         Registration { replicas: [NODE, PEER].into(), ..registration(epoch, &[NODE]) };
-    partition.assign(Assignment::Lead(registration, Vec::new()), partition.config());
+    partition.assign(Assignment::Lead(registration, Vec::new()), partition.state().config());
 }
 
 /// Appends batches of one record, each from a new producer.
 async fn append(partition: &Arc<Partition>, count: i64) {
     for _ in 0..count {
-        let epoch = i64::from(partition.leader_epoch().unwrap().0);
+        let epoch = i64::from(partition.state().leader_epoch().unwrap().0);
         let id = ProducerId(epoch * 1000 + partition.log().log_end_offset().0);
         let producer = Producer { id, epoch: ProducerEpoch(0), base_sequence: 0 };
         let mut builder = BatchBuilder::new(BatchOptions { producer, ..BatchOptions::default() });
@@ -90,10 +90,12 @@ async fn pause() {
 }
 
 fn follow(follower: &Arc<Partition>, leader: &Partition) {
-    let (leader_epoch, broker_epoch) = (leader.leader_epoch().unwrap(), BrokerEpoch(1));
+    let (leader_epoch, broker_epoch) = (leader.state().leader_epoch().unwrap(), BrokerEpoch(1));
     follower.rest();
-    follower
-        .assign(Assignment::Follow { leader: PEER, leader_epoch, broker_epoch }, follower.config());
+    follower.assign(
+        Assignment::Follow { leader: PEER, leader_epoch, broker_epoch },
+        follower.state().config(),
+    );
 }
 
 /// Delivers the follower's subscription and its response. Returns the session if the logs agree.
@@ -104,14 +106,14 @@ async fn subscribe(
 ) -> Option<Session> {
     pause().await;
     follower.handle_deadline();
-    let session = match &follower.inner.lock().role {
+    let session = match &follower.state.lock().role {
         Role::Following(following) => following.core.session().unwrap(),
         _ => panic!("the replica does not follow"),
     };
     let subscribe = Subscribe {
         session,
         broker_epoch: BrokerEpoch(1),
-        leader_epoch: leader.leader_epoch().unwrap(),
+        leader_epoch: leader.state().leader_epoch().unwrap(),
         log_end_offset: follower.log().log_end_offset(),
         last_epoch: follower.log().last_epoch(),
     };
@@ -161,7 +163,7 @@ async fn a_new_replica_copies_only_the_local_records() {
     assert_eq!((offsets(&follower), follower.log().evicted_incarnation()), ([0, 6, 10], Some(1)));
     // Elections see no difference between replicas that have evicted different offsets.
     evict(&follower, 10);
-    let report = |it: &Partition| log_report(it.id, LeaderEpoch(1), &it.log(), Offset(10), true);
+    let report = |it: &Partition| log_report(it.id(), LeaderEpoch(1), &it.log(), Offset(10), true);
     assert_eq!((offsets(&follower), report(&follower)), ([0, 10, 10], report(&leader)));
 }
 

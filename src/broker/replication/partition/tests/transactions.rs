@@ -33,7 +33,10 @@ impl Leader {
     }
 
     fn lead(&self, epoch: i32, isr: &[NodeId]) {
-        self.0.assign(Assignment::Lead(registration(epoch, isr), Vec::new()), self.0.config());
+        self.0.assign(
+            Assignment::Lead(registration(epoch, isr), Vec::new()),
+            self.0.state().config(),
+        );
     }
 
     fn guard(&self, epoch: i16, base_sequence: i32, protocol: TxnProtocol) -> TxnGuard {
@@ -160,13 +163,16 @@ async fn an_open_transaction_is_reported_and_its_marker_wakes_fetches() {
     let leader = Leader::new();
     leader.append(leader.guard(0, 0, Implicit)).await.unwrap();
     time::sleep(Duration::from_secs(10)).await;
-    assert!(leader.0.has_late_transaction(9_000) && !leader.0.has_late_transaction(11_000));
+    assert!(
+        leader.0.storage().has_late_transaction(9_000)
+            && !leader.0.storage().has_late_transaction(11_000)
+    );
     assert_eq!(leader.0.last_stable_offset_lag(), 1);
 
     let wait = FetchWait::missing(1 << 20);
     let _guard = leader.0.wait(Arc::clone(&wait));
     leader.end(abort(1, 2)).await.unwrap();
     assert!(wait.ready().now_or_never().is_some());
-    assert!(!leader.0.has_late_transaction(0));
+    assert!(!leader.0.storage().has_late_transaction(0));
     assert_eq!(leader.0.last_stable_offset_lag(), 0);
 }

@@ -287,8 +287,9 @@ impl GroupLag {
     /// The offsets of this node's replica, unless it may be far behind or the partition is leaderless.
     fn local_offsets(&self, image: &MetadataImage, id: TopicPartition) -> Option<Range<Offset>> {
         in_sync_replicas(image, id).find(|node| *node == self.config.node_id())?;
-        let replica = self.partitions.lookup(id).filter(|replica| !replica.is_offline())?;
-        Some(replica.log().log_start_offset()..replica.known_high_watermark())
+        let replica =
+            self.partitions.lookup(id).filter(|replica| !replica.storage().is_offline())?;
+        Some(replica.log().log_start_offset()..replica.state().known_high_watermark())
     }
 
     /// Renders the last snapshot. Partitions with an in-sync replica here use its current offsets.

@@ -94,7 +94,7 @@ impl TimestampReader {
             let Some(from) = self.searches.lock().next_read(key, end) else { continue };
             let Some(replica) = self.partitions.lookup(id) else { continue };
             let read = Read { replica, key, end, searches: Arc::clone(&self.searches) };
-            if !read.replica.is_evicted(from) {
+            if !read.replica.storage().is_evicted(from) {
                 local.push(read);
             } else if self.searches.lock().admit_download(key, Instant::now()) {
                 let task = tokio::spawn(timeout(DOWNLOAD_TIMEOUT, read.search_store()));
@@ -145,7 +145,7 @@ impl Read {
     }
 
     fn read_local(&self, from: Offset) -> Option<()> {
-        if let Some(slice) = self.replica.with_log(|log| log.batch_from(from)).ok()? {
+        if let Some(slice) = self.replica.storage().with_log(|log| log.batch_from(from)).ok()? {
             let mut bytes = vec![0; slice.len_bytes as usize];
             slice.read_at(0, &mut bytes).ok()?;
             self.scan(&Batch::split_from(&mut bytes.into()).ok()?, from);
@@ -159,7 +159,11 @@ impl Read {
         loop {
             let from = self.next_offset()?;
             let evicted = self.replica.log().evicted_offsets().filter(|it| it.contains(&from))?;
-            let found = self.replica.evicted_batch_for_timestamp(i64::MIN, from..evicted.end).await;
+            let found = self
+                .replica
+                .storage()
+                .evicted_batch_for_timestamp(i64::MIN, from..evicted.end)
+                .await;
             if let Some(batch) = found.ok()? {
                 let read = self.clone();
                 self.replica.io().read.run(move || read.scan(&batch, from)).await.ok()?;

@@ -69,7 +69,8 @@ impl Scanner<'_> {
             (scan, from) = (pushed, end);
         }
         // Before the log is read, so that the records below it cannot be truncated.
-        let committed = self.partition.known_high_watermark().max(self.partition.log().clean_to());
+        let committed =
+            self.partition.state().known_high_watermark().max(self.partition.log().clean_to());
         Ok(match self.scan_log(Some(scan), tail()).await?.flatten() {
             Some(scan) => Scanned::Live(scan.finish(committed.max(copy_end))),
             None => Scanned::Unprovable,

@@ -239,7 +239,7 @@ impl Task {
     /// Passes a replica's current damage to the schedule.
     fn refresh(&mut self, id: TopicPartition) {
         let Repair { partitions, metrics, .. } = &self.shared.repair;
-        let partition = partitions.lookup(id).filter(|partition| !partition.is_offline());
+        let partition = partitions.lookup(id).filter(|partition| !partition.storage().is_offline());
         let damaged = partition.iter().flat_map(|partition| partition.log().damaged_ranges());
         let damaged = damaged.map(|range| range.offsets).collect();
         let found = self.schedule.handle_damage(id, damaged, self.now_ms());

@@ -121,14 +121,15 @@ impl Round<'_> {
         confirmed: Option<Vec<Range<Offset>>>,
     ) -> Outcome {
         let repair = &shared.repair;
-        let partition = repair.partitions.lookup(id).filter(|partition| !partition.is_offline());
+        let partition =
+            repair.partitions.lookup(id).filter(|partition| !partition.storage().is_offline());
         let partition = partition.ok_or(RepairError::NoReplica)?;
         let damaged = partition.log().damaged_ranges();
         let (grace_end, accepts_loss) = (Instant::now() + grace, confirmed.is_some());
         let round = Round { repair, surveys: &shared.surveys, partition, grace_end, accepts_loss };
         let (mut lost, mut failure) = (Vec::new(), None);
         if let Some(confirmed) = confirmed {
-            let conflict = round.partition.conflict();
+            let conflict = round.partition.state().conflict();
             let mut affected = damaged.iter().map(|range| &range.offsets).chain(&conflict);
             if affected.any(|range| !subtract(range, &confirmed).is_empty()) {
                 return Err(RepairError::Unconfirmed);

@@ -82,13 +82,13 @@ impl Shared {
         let partitions = &self.repair.partitions;
         let has_problem = |partition: &Arc<Partition>| {
             let log = partition.log();
-            log.is_damaged() || log.lost_tail().is_some() || partition.conflict().is_some()
+            log.is_damaged() || log.lost_tail().is_some() || partition.state().conflict().is_some()
         };
         let mut replicas: Vec<_> = match ids {
             Some(ids) => ids.into_iter().filter_map(|id| partitions.lookup(id)).collect(),
             None => partitions.all().into_iter().filter(has_problem).collect(),
         };
-        replicas.retain(|partition| !partition.is_offline());
+        replicas.retain(|partition| !partition.storage().is_offline());
         replicas.sort_by_key(|partition| partition.id());
         let state = |partition: &Arc<Partition>| {
             let (id, log) = (partition.id(), partition.log());
@@ -96,7 +96,7 @@ impl Shared {
                 id,
                 log_start_offset: log.log_start_offset(),
                 log_end_offset: log.log_end_offset(),
-                high_watermark: partition.known_high_watermark(),
+                high_watermark: partition.state().known_high_watermark(),
                 last_epoch: log.epoch_at(log.log_end_offset().plus(-1)),
                 damaged: log
                     .damaged_ranges()
@@ -105,7 +105,7 @@ impl Shared {
                     .collect(),
                 is_repairing: partitions.is_repairing(id),
                 lost_tail: log.lost_tail().map(|lost| lost.reached),
-                conflict: partition.conflict(),
+                conflict: partition.state().conflict(),
             }
         };
         replicas.iter().take(REPLICA_STATES_MAX).map(state).collect()

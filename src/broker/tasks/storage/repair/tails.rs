@@ -39,7 +39,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 Err(error) => debug!(log = log.name(), %error, "cannot look up a lost tail"),
             }
             let to = log.log_end_offset();
-            if to > from && partition.confirmed_epoch().is_none() {
+            if to > from && partition.state().confirmed_epoch().is_none() {
                 info!(log = log.name(), %from, %to, "copied a lost tail from the object store");
             }
         }
