@@ -78,7 +78,7 @@ const JOURNAL_BYTES: u64 = 32 << 10;
 impl Life {
     /// Flushes the log as a node does, through the journal if possible. Returns the flushed offset.
     pub(super) fn flush(&self) -> anyhow::Result<Offset> {
-        if self.directory.has_retired_journal() {
+        if self.directory.journal().has_retired() {
             self.directory.reclaim_journal()?;
         }
         if !self.directory.commit(std::slice::from_ref(&self.log))?[0] {

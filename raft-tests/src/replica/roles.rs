@@ -90,7 +90,7 @@ impl Sim {
         let (config, is_strict) = (self.leader_config(host), self.is_strict);
         let here = self.hosts[host].here(host);
         let Some(life) = &mut self.hosts[host].life else { return Ok(()) };
-        life.log.assign_epoch(epoch);
+        life.log.epochs().assign(epoch);
         let end = life.log.log_end_offset();
         let start = leader::Start {
             log_end_offset: end,

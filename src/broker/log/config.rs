@@ -4,6 +4,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use ottla_core::base::Offset;
 
+use crate::segment::IndexLimits;
+
 /// Settings of one log, with Kafka's names and defaults.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LogConfig {
@@ -88,5 +90,12 @@ impl LogConfig {
         let mut hasher = DefaultHasher::new();
         (log, base.0).hash(&mut hasher);
         (hasher.finish() % most as u64) as i64
+    }
+
+    pub(super) const fn index_limits(&self) -> IndexLimits {
+        IndexLimits {
+            interval_bytes: self.index_interval_bytes,
+            max_bytes: self.segment_index_bytes,
+        }
     }
 }

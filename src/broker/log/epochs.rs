@@ -1,13 +1,25 @@
 //! Where each leader epoch begins in a log (KIP-101), and `leader-epoch-checkpoint`.
 //!
-//! Invariant: epochs and their start offsets both rise from entry to entry.
+//! Invariants:
+//! - Epochs and their start offsets both rise from entry to entry.
+//! - The marks of [`EpochCheckpoint`] are cleared only by a write of the file, under the `Flusher`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ottla_core::{
     base::{LeaderEpoch, Offset},
     protocol::batch::Header,
 };
 
-use super::error::Damage;
+use super::{
+    checkpoint::LEADER_EPOCHS,
+    error::{Damage, LogError},
+    fs::disk::Disk,
+    integrity::small_files::Stored,
+    invariants::StateLock,
+    partition::Log,
+    write::flush::Flusher,
+};
 
 /// A leader epoch and the first offset written in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,5 +155,155 @@ impl Epochs {
             }
         }
         Ok(epochs)
+    }
+}
+
+/// How `leader-epoch-checkpoint` differs from the epochs in memory.
+#[derive(Debug, Default)]
+pub(crate) struct EpochCheckpoint {
+    /// Whether the file may be wrong.
+    is_dirty: AtomicBool,
+    /// Whether it only lacks epochs, which recovery finds in the segments that it checks.
+    is_behind: AtomicBool,
+}
+
+impl EpochCheckpoint {
+    pub(crate) fn is_dirty(&self) -> bool {
+        self.is_dirty.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn mark_dirty(&self) {
+        self.is_dirty.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn mark_behind(&self) {
+        self.is_behind.store(true, Ordering::Release);
+    }
+}
+
+impl Flusher<'_> {
+    /// Writes the leader epochs, if they have changed.
+    pub(crate) fn write_epochs(&self) -> Result<(), LogError> {
+        let EpochCheckpoint { is_dirty, is_behind } = &self.epoch_checkpoint;
+        // Cleared before the epochs are read, so that a concurrent change sets them again. A write
+        // that lacks space can be repeated, so a failure restores them.
+        let [dirty, behind] = [is_dirty, is_behind].map(|is| is.swap(false, Ordering::AcqRel));
+        if !dirty && !behind {
+            return Ok(());
+        }
+        let epochs = self.epochs().with_records();
+        let path = format!("{}/{LEADER_EPOCHS}", self.name);
+        self.disk.replace(&path, epochs.encode().as_bytes()).inspect_err(|_| {
+            is_dirty.fetch_or(dirty, Ordering::AcqRel);
+            is_behind.fetch_or(behind, Ordering::AcqRel);
+        })
+    }
+}
+
+/// The leader epochs of an open log. It holds no lock between calls.
+pub struct LeaderEpochs<'a> {
+    state: &'a StateLock,
+    checkpoint: &'a EpochCheckpoint,
+}
+
+impl Log {
+    pub const fn epochs(&self) -> LeaderEpochs<'_> {
+        LeaderEpochs { state: &self.state, checkpoint: &self.epoch_checkpoint }
+    }
+}
+
+impl LeaderEpochs<'_> {
+    /// The leader epochs, oldest first.
+    #[must_use]
+    pub fn all(&self) -> Vec<EpochStart> {
+        self.state.read().epochs.all().to_vec()
+    }
+
+    /// The newest leader epoch that the log knows.
+    #[must_use]
+    pub fn latest(&self) -> Option<LeaderEpoch> {
+        self.state.read().epochs.latest().map(|latest| latest.epoch)
+    }
+
+    /// The largest epoch not above `epoch` and its end offset (KIP-101, KIP-279).
+    #[must_use]
+    pub fn end_offset(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        let state = self.state.read();
+        state.epochs.end_offset(epoch, state.log_end_offset)
+    }
+
+    /// Records that a leader epoch starts at the log's end. The caller must not append meanwhile.
+    /// The epoch becomes durable with the flush of its first record, before which no reader can
+    /// have seen it.
+    pub fn assign(&self, epoch: LeaderEpoch) {
+        let mut state = self.state.write();
+        let end = state.log_end_offset;
+        state.epochs.assign(epoch, end);
+    }
+
+    /// Forgets a leader epoch without records, as a restart does. The caller must not append
+    /// meanwhile.
+    pub fn forget_empty(&self) {
+        let mut state = self.state.write();
+        let end = state.log_end_offset;
+        state.epochs.truncate_from_end(end);
+    }
+
+    /// The leader epochs and the log end offset at one moment.
+    pub fn all_and_end(&self) -> (Vec<EpochStart>, Offset) {
+        let state = self.state.read();
+        (state.epochs.all().to_vec(), state.log_end_offset)
+    }
+
+    /// The leader epoch of the record at `offset`. It is known in damaged ranges too.
+    pub fn at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let state = self.state.read();
+        state.epochs.of(offset).filter(|_| offset < state.log_end_offset)
+    }
+
+    /// The end of the batches whose leader epoch is below `epoch`. If they are all deleted, this may
+    /// be the log start offset.
+    pub fn end_before(&self, epoch: LeaderEpoch) -> Offset {
+        let state = self.state.read();
+        let first = state.epochs.all().iter().find(|entry| entry.epoch >= epoch);
+        first.map_or(state.log_end_offset, |entry| entry.start_offset)
+    }
+
+    pub(crate) fn has_batches_since(&self, epoch: LeaderEpoch) -> bool {
+        // In this order, so that a concurrent append cannot make it true.
+        let end = self.state.read().log_end_offset;
+        self.end_before(epoch) < end
+    }
+
+    /// Whether leader epochs have started since [`Log::checkpoint_epochs`].
+    pub fn needs_checkpoint(&self) -> bool {
+        self.checkpoint.is_behind.load(Ordering::Acquire)
+    }
+
+    /// An epoch without records is not stored, because records of the previous one may still follow.
+    pub(crate) fn with_records(&self) -> Epochs {
+        let state = self.state.read();
+        let mut epochs = state.epochs.clone();
+        epochs.truncate_from_end(state.log_end_offset);
+        epochs
+    }
+
+    /// Rewrites the checkpoint of a log that was just opened, if `stored` differs from its epochs.
+    pub(crate) fn recover_checkpoint(
+        &self,
+        disk: &Disk,
+        log: &str,
+        stored: &Stored<Epochs>,
+        was_clean: bool,
+    ) -> Result<(), LogError> {
+        let epochs = self.with_records();
+        let is_unneeded = *stored == Stored::Missing && epochs.latest().is_none();
+        if is_unneeded || stored.valid() == Some(&epochs) {
+            return Ok(());
+        }
+        // Kafka also stores an epoch that has no records.
+        let is_wrong = stored.valid().is_none_or(|stored| !stored.all().starts_with(epochs.all()));
+        let file = format!("{log}/{LEADER_EPOCHS}");
+        stored.rewrite(disk, &file, epochs.encode(), was_clean && is_wrong)
     }
 }

@@ -40,7 +40,7 @@ use parking_lot::RwLock;
 #[cfg(test)]
 use tests::rw_lock::RwLock;
 
-pub use arrivals::Arrivals;
+pub use arrivals::{ArrivalTimes, Arrivals};
 pub use checkpoint::MetaProperties;
 pub use cleanup::{
     compact::{Compact, CompactionPause, Dirtiness},
@@ -48,16 +48,21 @@ pub use cleanup::{
 };
 pub use config::LogConfig;
 pub use directory::{
-    CreateError, LogDirectory, OpenError, checkpoint, is_log_name,
+    CreateError, LogDirectory, OpenError, checkpoint,
+    inventory::Inventory,
+    is_log_name,
     log_start::checkpoint_log_starts,
-    moves::{Copied, CopyError, CopyTurn, SwapError, copy, settle, swap},
+    moves::{Copied, CopyError, CopyTurn, MovedLogs, SwapError, copy, settle, swap},
+    ownership::Ownership,
     reserve::Writer,
+    space::Volume,
 };
-pub use epochs::EpochStart;
+pub use epochs::{EpochStart, LeaderEpochs};
 pub use error::{AppendError, Damage, LogError, Operation, StorageError};
 pub use fs::{
     dir::{Capacity, Dir, Entry, File, Lock, Open, Space},
     disk::DiskId,
+    page_cache::PageCache,
     sim_dir::{SimBackup, SimDir, SimFault, SimOperation},
     std_dir::{StdDir, name_owner},
 };
@@ -70,16 +75,19 @@ pub use integrity::{
 };
 pub use mirror::MirrorEpochs;
 pub use partition::{Append, FileSlice, Log, StampedHeader};
-pub use producers::{ActiveProducer, Origin, producer_budget::Admission};
+pub use producers::{
+    ActiveProducer, Origin, log_producers::LogProducers, producer_budget::Admission,
+};
 pub use read::{CachedRead, CachedSlice};
 pub use recovery::{Recovery, Redundancy};
 pub use remote::{
-    eviction::{LocalSegment, StoredCopy},
+    eviction::{EvictedRange, LocalSegment, StoredCopy},
     export::{ExportCursor, ExportRequest, Exported},
     history::{History, OpenTransactions},
     spare_buffers::SpareBuffers,
 };
 pub use segment::{
-    AbortedTxn, TimestampOffset, header::EndMarker, lookup::ReadLimits,
+    AbortedTxn, TimestampOffset, header::EndMarker, list::SegmentList, lookup::ReadLimits,
     response_slice::ResponseSlice,
 };
+pub use write::{buffering::Buffering, journal::Journal};

@@ -28,6 +28,7 @@ use super::{
     producers::{Producers, undo::Undo},
     remote::history::OpenTransactions,
     segment::{header::EndMarker, path},
+    write::locks::Truncator,
 };
 
 /// The highest log end offset that a source can cause. Local writes cannot overflow from there.
@@ -46,6 +47,11 @@ pub struct MirrorEpochs {
 }
 
 impl MirrorEpochs {
+    /// Whether [`Log::prepare_mirror_with`] has nothing to do.
+    pub fn is_prepared_for(self, mirror: &MirrorPartition) -> bool {
+        self == self.after(mirror)
+    }
+
     /// Of a log that was never a mirror.
     pub const NONE: Self =
         Self { mirrored_below: LeaderEpoch::NONE, truncated_in: LeaderEpoch::NONE };
@@ -76,21 +82,12 @@ impl MirrorEpochs {
 }
 
 impl Log {
-    /// Whether [`Self::prepare_mirror_with`] has nothing to do. Does not block.
-    pub fn is_prepared_for(&self, mirror: &MirrorPartition) -> bool {
-        let stored = self.mirror_epochs();
-        stored == stored.after(mirror)
-    }
-
     /// The offset of the mirror's due truncation, if that keeps some evicted records but not all.
     pub fn evicted_truncation(&self, mirror: &MirrorPartition) -> Option<Offset> {
         let Truncation { offset, epoch } = self.mirror_epochs().due(mirror)?;
-        (self.before_evicted(offset) < offset && !self.has_batches_since(epoch)).then_some(offset)
-    }
-
-    #[cfg(test)]
-    pub(crate) fn prepare_mirror(&self, mirror: &MirrorPartition) -> Result<(), LogError> {
-        self.prepare_mirror_with(mirror, None)
+        (self.evicted().truncation_point(offset) < offset
+            && !self.epochs().has_batches_since(epoch))
+        .then_some(offset)
     }
 
     /// Applies a mirror's truncation and phase, durably. The replica must call this before it leads
@@ -120,17 +117,15 @@ impl Log {
     ) -> Result<(), LogError> {
         let offset = offset.max(Offset::ZERO);
         let end = self.log_end_offset();
-        if offset >= end || self.has_batches_since(epoch) {
+        if offset >= end || self.epochs().has_batches_since(epoch) {
             return Ok(());
         }
-        let is_evicted = |offset| self.before_evicted(offset) < offset;
+        let is_evicted = |offset| self.evicted().truncation_point(offset) < offset;
         match open.filter(|open| open.offset <= offset && is_evicted(open.offset)) {
             Some(open) => {
-                let (_files, _appender) = (self.lock_files(), self.appender());
-                self.check_open()?;
-                self.truncate_history(open.offset, Some(open.producers), false)?;
+                self.truncator()?.truncate_history(open.offset, Some(open.producers), false)?;
             }
-            None => self.truncate_to(self.before_evicted(offset))?,
+            None => self.truncate_to(self.evicted().truncation_point(offset))?,
         }
         let log = self.name();
         let from = self.log_end_offset();
@@ -148,17 +143,16 @@ impl Log {
         if former == epochs {
             return Ok(());
         }
-        let (_files, _appender) = (self.lock_files(), self.appender());
-        self.check_open()?;
+        let truncator = self.truncator()?;
         let _critical = self.disk.critical()?;
         let has_moved = former.mirrored_below != epochs.mirrored_below;
         // Only if the file was removed. The state then mixes local and mirrored producers.
-        let needs_replay = has_moved && self.has_batches_since(epochs.mirrored_below);
+        let needs_replay = has_moved && self.epochs().has_batches_since(epochs.mirrored_below);
         if needs_replay {
-            self.remove_snapshots(|_| true)?;
+            self.snapshots.remove(|_| true)?;
             self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
         } else if has_moved && former.mirrored_below != ALL_EPOCHS {
-            self.forget_local_producers()?;
+            truncator.forget_local_producers()?;
         }
         // A concurrent flush would write the former epochs to the manifest.
         let flusher = self.flusher();
@@ -176,39 +170,7 @@ impl Log {
         // it.
         state.undo = Undo::new(Offset(i64::MAX));
         drop(state);
-        self.rebuild_producers(Vec::new())
-    }
-
-    /// Reduces the producer state and every snapshot to the open transactions.
-    fn forget_local_producers(&self) -> Result<(), LogError> {
-        for at in self.snapshots()? {
-            let file = path(&self.name, at, ".snapshot");
-            // A replay skips a damaged snapshot too.
-            let stored = Stored::read(&self.disk, &file, Producers::decode)?;
-            let Some(mut producers) = stored.valid().cloned() else { continue };
-            producers.keep_open_transactions();
-            if stored.valid() != Some(&producers) {
-                self.disk.replace(&file, &producers.encode())?;
-            }
-        }
-        let mut state = self.state.write();
-        state.producers.keep_open_transactions();
-        state.undo = Undo::new(state.log_end_offset);
-        Ok(())
-    }
-
-    /// The end of the batches whose leader epoch is below `epoch`. If they are all deleted, this may
-    /// be the log start offset.
-    pub fn end_before_epoch(&self, epoch: LeaderEpoch) -> Offset {
-        let state = self.state.read();
-        let first = state.epochs.all().iter().find(|entry| entry.epoch >= epoch);
-        first.map_or(state.log_end_offset, |entry| entry.start_offset)
-    }
-
-    fn has_batches_since(&self, epoch: LeaderEpoch) -> bool {
-        // In this order, so that a concurrent append cannot make it true.
-        let end = self.log_end_offset();
-        self.end_before_epoch(epoch) < end
+        truncator.appender.rebuild_producers(Vec::new())
     }
 
     /// [`Self::append_stamped`] for `Origin::Mirror`. If the log is empty, the first batch may start
@@ -232,6 +194,26 @@ impl Log {
         let appended = self.append_stamped(batches, how)?;
         self.raise_start(end);
         Ok(appended)
+    }
+}
+
+impl Truncator<'_> {
+    /// Reduces the producer state and every snapshot to the open transactions.
+    fn forget_local_producers(&self) -> Result<(), LogError> {
+        for at in self.snapshots.list()? {
+            let file = path(&self.name, at, ".snapshot");
+            // A replay skips a damaged snapshot too.
+            let stored = Stored::read(&self.disk, &file, Producers::decode)?;
+            let Some(mut producers) = stored.valid().cloned() else { continue };
+            producers.keep_open_transactions();
+            if stored.valid() != Some(&producers) {
+                self.disk.replace(&file, &producers.encode())?;
+            }
+        }
+        let mut state = self.state.write();
+        state.producers.keep_open_transactions();
+        state.undo = Undo::new(state.log_end_offset);
+        Ok(())
     }
 }
 

@@ -1,8 +1,9 @@
 //! The log of one partition.
 //!
-//! Owns the segments, the offsets between which they are valid, the leader epochs and the state of
-//! the producers. One `Appender` at a time changes its end, and each change becomes visible
-//! atomically. Reads and one `Flusher` run concurrently with it. `write::locks` has the lock order.
+//! [`Log`] joins the parts that the crate's README lists, and has the operations that need several.
+//! One lock covers the segments, offsets, leader epochs and producers, so that a change to them
+//! becomes visible atomically. One `Appender` at a time changes the end. Reads and one `Flusher` run
+//! concurrently with it. `write::locks` has the lock order.
 //!
 //! Invariants, which `invariants` checks as far as the state shows them:
 //! - The log start offset and the recovery point are at most the log end offset. Either may be the
@@ -20,23 +21,27 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, TopicId},
     protocol::batch::HEADER_BYTES,
 };
-use parking_lot::Mutex;
 
 use super::{
     RwLock,
     arrivals::ArrivalTracker,
+    cleanup::compact::CompactionFlag,
     config::LogConfig,
-    epochs::{EpochStart, Epochs},
+    directory::space::Volume,
+    epochs::{EpochCheckpoint, Epochs},
     error::LogError,
     fs::{
         dir::File,
         disk::{Disk, DiskId},
+        page_cache::PageCache,
     },
-    integrity::{damage::LostTail, manifest::ManifestFile},
+    integrity::{damage::LostTail, manifest::ManifestFile, patch::PatchFlag},
     invariants::StateLock,
     mirror::MirrorEpochs,
-    producers::{ActiveProducer, Origin, Producers, producer_budget::ProducerCharges, undo::Undo},
-    segment::{IndexLimits, Segment},
+    producers::{
+        Origin, Producers, producer_budget::ProducerCharges, snapshots::Snapshots, undo::Undo,
+    },
+    segment::{Kind, Segment, scan::Found},
     write::{
         durable::{DirChanges, Durable},
         locks::WriteLocks,
@@ -55,22 +60,17 @@ pub struct Log {
     /// The log end offset when the log was opened. Earlier batches may be unvalidated.
     pub(super) end_at_open: Offset,
     pub(super) locks: WriteLocks,
-    /// Whether a compaction runs.
-    pub(super) compacting: AtomicBool,
-    /// Whether a `Patch` exists.
-    pub(super) patching: AtomicBool,
+    pub(super) compacting: CompactionFlag,
+    pub(super) patching: PatchFlag,
     pub(super) state: StateLock,
-    pub(super) producer_charges: Mutex<ProducerCharges>,
+    pub(super) producer_charges: ProducerCharges,
+    pub(super) snapshots: Snapshots,
     pub(super) manifest: ManifestFile,
+    pub(super) epoch_checkpoint: EpochCheckpoint,
     pub(super) dir_changes: DirChanges,
-    /// See [`Self::set_unread`].
-    pub(super) is_unread: AtomicBool,
+    pub(super) page_cache: PageCache,
     /// See [`Self::set_flushes_each_append`].
     pub(super) flushes_each_append: AtomicBool,
-    /// Whether the checkpoint of leader epochs may be wrong.
-    pub(super) epochs_dirty: AtomicBool,
-    /// Whether that checkpoint only lacks epochs, which recovery finds in the segments that it checks.
-    pub(super) epochs_behind: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -117,6 +117,11 @@ impl State {
     /// The segment that holds `offset`, or would.
     pub(super) fn segment_at(&self, offset: Offset) -> usize {
         self.segments.partition_point(|segment| segment.base <= offset).saturating_sub(1)
+    }
+
+    /// What the next start may take for flushed.
+    pub(super) const fn recovery_point_of_start(&self) -> Offset {
+        if self.is_starting_over { Offset::ZERO } else { self.recovery_point }
     }
 }
 
@@ -168,6 +173,21 @@ pub struct FileSlice {
 }
 
 impl FileSlice {
+    pub(super) fn of(
+        disk: &Arc<Disk>,
+        segment: &Arc<Segment>,
+        batch: &Found,
+    ) -> Result<Self, LogError> {
+        Ok(Self {
+            file: segment.file(disk, Kind::Log)?,
+            position: batch.position,
+            len_bytes: batch.header.size_bytes() as u32,
+            is_cut: false,
+            disk: Arc::clone(disk),
+            segment: Arc::clone(segment),
+        })
+    }
+
     /// Fills `buffer` from `position` of the batches on.
     ///
     /// # Errors
@@ -226,24 +246,6 @@ impl Log {
         self.state.read().recovery_point
     }
 
-    /// What the next start may take for flushed.
-    pub(super) fn recovery_point_of_start(&self) -> Offset {
-        let state = self.state.read();
-        if state.is_starting_over { Offset::ZERO } else { state.recovery_point }
-    }
-
-    /// The size of all segments.
-    #[must_use]
-    pub fn size_bytes(&self) -> u64 {
-        self.state.read().segments.iter().map(|segment| u64::from(segment.size_bytes())).sum()
-    }
-
-    /// How many segments there are.
-    #[must_use]
-    pub fn segment_count(&self) -> usize {
-        self.state.read().segments.len()
-    }
-
     /// The settings in force.
     #[must_use]
     pub fn config(&self) -> Arc<LogConfig> {
@@ -269,70 +271,20 @@ impl Log {
         self.disk.failure().is_some()
     }
 
-    /// The producers that the log knows.
-    #[must_use]
-    pub fn active_producers(&self) -> Vec<ActiveProducer> {
-        self.state.read().producers.active()
-    }
-
-    /// Forgets producers that have not written for `producer.id.expiration.ms`.
-    pub fn expire_producers(&self, now_ms: i64) {
-        let expiration_ms = self.config().producer_id_expiration_ms;
-        let producers = &mut self.state.write().producers;
-        producers.expire(now_ms, expiration_ms);
-        // Still under the state's lock, so that the charges are compared with the current
-        // producers.
-        self.release_producers(producers, now_ms, expiration_ms);
-    }
-
-    /// The leader epochs, oldest first.
-    #[must_use]
-    pub fn leader_epochs(&self) -> Vec<EpochStart> {
-        self.state.read().epochs.all().to_vec()
-    }
-
-    /// The newest leader epoch that the log knows.
-    #[must_use]
-    pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
-        self.state.read().epochs.latest().map(|latest| latest.epoch)
-    }
-
-    /// The largest epoch not above `epoch` and its end offset (KIP-101, KIP-279).
-    #[must_use]
-    pub fn offset_for_leader_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        let state = self.state.read();
-        state.epochs.end_offset(epoch, state.log_end_offset)
-    }
-
-    /// Records that a leader epoch starts at the log's end. The caller must not append meanwhile.
-    /// The epoch becomes durable with the flush of its first record, before which no reader can
-    /// have seen it.
-    pub fn assign_epoch(&self, epoch: LeaderEpoch) {
-        let mut state = self.state.write();
-        let end = state.log_end_offset;
-        state.epochs.assign(epoch, end);
-    }
-
-    /// Forgets a leader epoch without records, as a restart does. The caller must not append
-    /// meanwhile.
-    pub fn forget_empty_epoch(&self) {
-        let mut state = self.state.write();
-        let end = state.log_end_offset;
-        state.epochs.truncate_from_end(end);
-    }
-
-    pub(super) fn limits(config: &LogConfig) -> IndexLimits {
-        IndexLimits {
-            interval_bytes: config.index_interval_bytes,
-            max_bytes: config.segment_index_bytes,
-        }
-    }
-
     pub(super) fn check_open(&self) -> Result<(), LogError> {
         self.disk.check()?;
         if self.state.read().closed {
             return Err(LogError::Closed(Arc::clone(&self.name)));
         }
         Ok(())
+    }
+
+    pub const fn page_cache(&self) -> &PageCache {
+        &self.page_cache
+    }
+
+    /// The volume of its directory.
+    pub fn volume(&self) -> &Volume {
+        &self.disk.volume
     }
 }

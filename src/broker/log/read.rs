@@ -4,19 +4,18 @@
 //! change them meanwhile. It then starts again. Any other mismatch marks the segment damaged.
 //! [`Log::read_cached`] uses no file, so async tasks may call it.
 
-use std::{cmp::Reverse, ops::Range, sync::Arc};
+use std::{cmp::Reverse, sync::Arc};
 
-use ottla_core::{
-    base::Offset,
-    protocol::batch::{HEADER_BYTES, Header},
-};
+use ottla_core::{base::Offset, protocol::batch::HEADER_BYTES};
 
 use super::{
     error::LogError,
+    fs::disk::Disk,
     integrity::{fresh::Age, verify::Verified},
     partition::{FileSlice, Log, State},
+    remote::eviction::Evicted,
     segment::{
-        Kind, Segment, TimestampOffset,
+        Kind, Segment,
         index::TimeEntry,
         lookup::{Located, MemoryOnly, Miss, ReadLimits},
         response_slice::ResponseSlice,
@@ -130,11 +129,11 @@ impl Log {
         limits: ReadLimits,
         needs_aborted: bool,
     ) -> Result<CachedRead, LogError> {
-        self.note_read();
+        self.page_cache.note_read();
         self.disk.check()?;
         // A truncation needs the write lock, so this read needs no retries.
         let state = self.state.read();
-        self.check_readable(&state, Some(from))?;
+        state.check_readable(&self.disk, &self.name, Some(from))?;
         let upper_bound = limits.upper_bound.min(state.log_end_offset);
         let has_space = limits.at_least_one || limits.max_bytes as usize >= HEADER_BYTES;
         if from >= upper_bound || !has_space {
@@ -172,7 +171,7 @@ impl Log {
         max_bytes: u32,
         at_least_one: bool,
     ) -> Result<Option<(FileSlice, Located, Verified)>, LogError> {
-        self.note_read();
+        self.page_cache.note_read();
         self.with_retries(
             |view| {
                 let upper_bound = upper_bound.min(view.end);
@@ -181,7 +180,7 @@ impl Log {
                 }
                 let limits = ReadLimits { upper_bound, max_bytes, at_least_one };
                 if let Err(damage) = view.segments[0].check_intact() {
-                    return self.read_intact(&view.segments[0], from, limits, damage);
+                    return view.segments[0].read_intact(&self.disk, from, limits, damage);
                 }
                 let Some((segment, next_base, first)) = view.locate(self, from)? else {
                     return Ok(None);
@@ -190,12 +189,13 @@ impl Log {
                 else {
                     if first.batch.next_offset > upper_bound {
                         // A damaged header must not hide its batch.
-                        self.verify(segment, first.batch.position..first.batch.end())?;
+                        self.verifier().verify(segment, first.batch.position..first.batch.end())?;
                     }
                     return Ok(None);
                 };
-                let verified =
-                    self.verify(segment, extent.position..extent.position + extent.len_bytes)?;
+                let verified = self
+                    .verifier()
+                    .verify(segment, extent.position..extent.position + extent.len_bytes)?;
                 let slice = FileSlice {
                     file: segment.file(&self.disk, Kind::Log)?,
                     position: u64::from(extent.position),
@@ -208,33 +208,6 @@ impl Log {
             },
             Some(from),
         )
-    }
-
-    /// About how many bytes the log has from `offset` on. Reads nothing: within a segment, records are
-    /// taken to be of one size.
-    #[must_use]
-    pub fn bytes_from(&self, offset: Offset) -> u64 {
-        let state = self.state.read();
-        let offset = offset.max(state.evicted_below);
-        let first = state.segment_at(offset);
-        let ends = state.segments.iter().skip(first + 1).map(|segment| segment.base);
-        let end = ends.chain([state.log_end_offset]).next().unwrap_or(offset);
-        let mut sizes =
-            state.segments[first..].iter().map(|segment| u64::from(segment.size_bytes()));
-        let held = sizes.next().unwrap_or(0);
-        let records = end.since(state.segments[first].base).max(1).unsigned_abs();
-        let missed = end.since(offset).max(0).unsigned_abs();
-        (u128::from(held) * u128::from(missed) / u128::from(records)) as u64 + sizes.sum::<u64>()
-    }
-
-    /// The number of bytes after a slice of this log.
-    #[must_use]
-    pub fn bytes_behind(&self, slice: &FileSlice) -> u64 {
-        let state = self.state.read();
-        let later = state.segments.iter().filter(|segment| segment.base > slice.segment.base);
-        let later: u64 = later.map(|segment| u64::from(segment.size_bytes())).sum();
-        let read = slice.position + u64::from(slice.len_bytes);
-        u64::from(slice.segment.size_bytes()).saturating_sub(read) + later
     }
 
     /// The first batch with records from `from` on that holds `timestamp_ms` or later by its header.
@@ -251,10 +224,11 @@ impl Log {
                 let from = from.max(view.start);
                 for segment in view.segments_from(from) {
                     if self.confirmed_max_ms(segment)?.is_some_and(|max| max >= timestamp_ms)
-                        && let Some(found) = self.find_timestamp(segment, timestamp_ms, from)?
+                        && let Some(found) =
+                            self.verifier().find_timestamp(segment, timestamp_ms, from)?
                     {
                         return Ok(Some(TimestampBatch {
-                            slice: self.slice_of(segment, &found)?,
+                            slice: FileSlice::of(&self.disk, segment, &found)?,
                             last_offset: found.header.last_offset(),
                         }));
                     }
@@ -263,33 +237,6 @@ impl Log {
             },
             None,
         )
-    }
-
-    /// The segment's first batch from `from` on that has a timestamp of at least `timestamp_ms`.
-    fn find_timestamp(
-        &self,
-        segment: &Segment,
-        timestamp_ms: i64,
-        from: Offset,
-    ) -> Result<Option<Found>, LogError> {
-        segment.check_intact()?;
-        let from = from.max(segment.offset_before(&self.disk, timestamp_ms)?);
-        self.find_verified(segment, from, |header| header.max_timestamp_ms >= timestamp_ms)
-    }
-
-    /// The first matching batch from `from` on. Verifies it and the batches that it passes.
-    fn find_verified(
-        &self,
-        segment: &Segment,
-        from: Offset,
-        matches: impl Fn(&Header) -> bool,
-    ) -> Result<Option<Found>, LogError> {
-        let scan = segment.seek_offset(&self.disk, from)?;
-        let start = scan.position() as u32;
-        let matches = |batch: &Found| batch.header.last_offset() >= from && matches(&batch.header);
-        let found = segment.find(&self.disk, scan, matches)?;
-        self.verify(segment, start..found.map_or_else(|| segment.size_bytes(), |it| it.end()))?;
-        Ok(found)
     }
 
     /// The segment's largest timestamp. Without a summary it comes from the time index, so the first
@@ -310,7 +257,7 @@ impl Log {
         let is_older = |batch: Found| {
             segment.max_timestamp().is_some_and(|(max, _)| batch.header.max_timestamp_ms <= max)
         };
-        if !self.has_short_time_index(segment)
+        if !self.verifier().has_short_time_index(segment)
             && segment.has_time_entry(&self.disk, entry)
             && segment.seek(&self.disk, |_| true)?.all(|found| found.is_ok_and(is_older))
         {
@@ -328,8 +275,8 @@ impl Log {
         self.with_retries(
             |view| {
                 let Some((segment, ..)) = view.locate(self, offset)? else { return Ok(None) };
-                let found = self.find_verified(segment, offset, |_| true)?;
-                found.map(|found| self.slice_of(segment, &found)).transpose()
+                let found = self.verifier().find_verified(segment, offset, |_| true)?;
+                found.map(|found| FileSlice::of(&self.disk, segment, &found)).transpose()
             },
             Some(offset),
         )
@@ -342,41 +289,19 @@ impl Log {
                 for segment in view.segments.iter().rev().filter(|segment| segment.base < offset) {
                     segment.check_intact()?;
                     let found = segment.last_before(&self.disk, offset)?;
-                    self.verify(segment, found.map_or(0..0, |it| it.position as u32..it.end()))?;
+                    self.verifier()
+                        .verify(segment, found.map_or(0..0, |it| it.position as u32..it.end()))?;
                     if let Some(found) = found {
                         let is_retained = found.header.last_offset() >= view.start;
-                        return is_retained.then(|| self.slice_of(segment, &found)).transpose();
+                        return is_retained
+                            .then(|| FileSlice::of(&self.disk, segment, &found))
+                            .transpose();
                     }
                 }
                 Ok(None)
             },
             None,
         )
-    }
-
-    fn slice_of(&self, segment: &Arc<Segment>, batch: &Found) -> Result<FileSlice, LogError> {
-        Ok(FileSlice {
-            file: segment.file(&self.disk, Kind::Log)?,
-            position: batch.position,
-            len_bytes: batch.header.size_bytes() as u32,
-            is_cut: false,
-            disk: Arc::clone(&self.disk),
-            segment: Arc::clone(segment),
-        })
-    }
-
-    /// The highest timestamp in the log and the last offset of the first batch that has it.
-    #[must_use]
-    pub fn max_timestamp(&self) -> Option<TimestampOffset> {
-        let state = self.state.read();
-        let highest = state.segments.iter().filter_map(|segment| segment.max_timestamp());
-        // Of equal timestamps the first counts.
-        let highest = highest.reduce(|a, b| if b.0 > a.0 { b } else { a });
-        highest.map(|(timestamp_ms, offset)| TimestampOffset {
-            timestamp_ms,
-            offset,
-            leader_epoch: state.epochs.of(offset).unwrap_or(ottla_core::base::LeaderEpoch::NONE),
-        })
     }
 
     /// The batches that may hold the first record with the largest timestamp in `from..end`, by an
@@ -404,55 +329,13 @@ impl Log {
                     if newest >= Some((max_ms, Reverse(segment.base))) {
                         break;
                     }
-                    newest = newest.max(self.newest_in(segment, max_ms, &range)?);
+                    newest = newest.max(self.verifier().newest_in(segment, max_ms, &range)?);
                 }
                 let newest = newest.map(|(_, Reverse(offset))| offset);
                 Ok(is_split.then_some(range.start).into_iter().chain(newest).collect())
             },
             None,
         )
-    }
-
-    /// The timestamp and base offset of the first batch with the largest timestamp, among the
-    /// segment's non-empty batches that start in `range`. `max_ms` is the segment's maximum.
-    fn newest_in(
-        &self,
-        segment: &Segment,
-        max_ms: i64,
-        range: &Range<Offset>,
-    ) -> Result<Option<(i64, Reverse<Offset>)>, LogError> {
-        let rank = |found: &Found| {
-            let Header { count, base_offset, max_timestamp_ms, .. } = found.header;
-            let counts = count > 0 && range.contains(&base_offset);
-            counts.then_some((max_timestamp_ms, Reverse(base_offset)))
-        };
-        if let Some(newest) =
-            self.find_timestamp(segment, max_ms, segment.base)?.as_ref().and_then(rank)
-        {
-            return Ok(Some(newest));
-        }
-        // The segment's newest batch is deleted, emptied or not committed yet.
-        let Some(first) = self.find_verified(segment, range.start, |_| true)? else {
-            return Ok(None);
-        };
-        let mut position = first.position;
-        // With rising timestamps, the last batch in range lets the time index skip nearly all others.
-        let last = self.find_verified(segment, range.end.plus(-1), |_| true)?;
-        if let Some((at_least_ms, _)) = last.as_ref().and_then(rank)
-            && let Some(found) = self.find_timestamp(segment, at_least_ms, segment.base)?
-        {
-            position = position.max(found.position);
-        }
-        self.verify(segment, position as u32..last.map_or(segment.size_bytes(), |it| it.end()))?;
-        let mut newest = None;
-        for found in segment.scan(&self.disk, position as u32)? {
-            let found = found.map_err(|e| segment.scan_failed(&self.disk, e))?;
-            if found.header.base_offset >= range.end {
-                break;
-            }
-            newest = newest.max(rank(&found));
-        }
-        Ok(newest)
     }
 
     pub(super) fn with_retries<T>(
@@ -463,7 +346,7 @@ impl Log {
         let mut retries = 0;
         loop {
             self.disk.check()?;
-            let view = self.view(from)?;
+            let view = self.state.read().view(&self.disk, &self.name, from)?;
             let result = run(&view);
             // Checked after the read. A truncation or a swap can make a successful read wrong,
             // whereas a removed segment can only make it fail.
@@ -474,8 +357,12 @@ impl Log {
             };
             if !cut {
                 // The log has not changed, so only now can an error be blamed on a segment.
-                let result = result.map_err(|error| self.handle_read_error(&view, error));
-                self.rebuild_bad_indexes(&view);
+                let result = result.map_err(|error| view.blame(&self.disk, error));
+                for segment in view.segments.iter().filter(|segment| segment.has_bad_index()) {
+                    // The read did not use the index. Damage is marked, and otherwise the next read
+                    // retries.
+                    drop(self.rebuild_derived(segment));
+                }
                 return result;
             }
             if retries == MAX_RETRIES {
@@ -484,48 +371,36 @@ impl Log {
             retries += 1;
         }
     }
+}
 
-    fn handle_read_error(&self, view: &View, error: LogError) -> LogError {
-        match view.segments.iter().find(|segment| segment.is_named_by(&error)) {
-            Some(segment) => segment.blame(&self.disk, error),
-            None => error,
-        }
-    }
-
-    fn rebuild_bad_indexes(&self, view: &View) {
-        for segment in view.segments.iter().filter(|segment| segment.has_bad_index()) {
-            // The read did not use the index. Damage is marked, and otherwise the next read retries.
-            drop(self.rebuild_derived(segment));
-        }
-    }
-
+impl State {
     /// Fails if the log is closed, or if `from` is out of range or evicted.
     pub(super) fn check_readable(
         &self,
-        state: &State,
+        disk: &Disk,
+        log: &Arc<str>,
         from: Option<Offset>,
     ) -> Result<(), LogError> {
-        if state.closed {
-            return Err(LogError::Closed(Arc::clone(&self.name)));
+        if self.closed {
+            return Err(LogError::Closed(Arc::clone(log)));
         }
-        let (start, end) = (state.log_start_offset, state.log_end_offset);
+        let (start, end) = (self.log_start_offset, self.log_end_offset);
         match from {
             Some(offset) if !(start..=end).contains(&offset) => {
                 Err(LogError::OffsetOutOfRange { offset, start, end })
             }
-            Some(offset) if offset < state.evicted_below => {
-                Err(self.evicted_error(offset, state.evicted_below))
+            Some(offset) if offset < self.evicted_below => {
+                Err(Evicted { offset, local_start: self.evicted_below }.into_error(disk, log))
             }
             _ => Ok(()),
         }
     }
 
-    fn view(&self, from: Option<Offset>) -> Result<View, LogError> {
-        let state = self.state.read();
-        self.check_readable(&state, from)?;
-        let (start, end) = (state.local_start(), state.log_end_offset);
-        let first = state.segment_at(from.unwrap_or(start));
-        let rest = &state.segments[first..];
+    fn view(&self, disk: &Disk, log: &Arc<str>, from: Option<Offset>) -> Result<View, LogError> {
+        self.check_readable(disk, log, from)?;
+        let (start, end) = (self.local_start(), self.log_end_offset);
+        let first = self.segment_at(from.unwrap_or(start));
+        let rest = &self.segments[first..];
         // If `from` is in a gap at the end of its segment, the read continues in the next non-empty one.
         let next = from.and_then(|_| rest.iter().skip(1).position(|it| it.size_bytes() > 0));
         let (segments, later) = rest.split_at(next.map_or(rest.len(), |next| next + 2));
@@ -534,8 +409,8 @@ impl Log {
             next_base: later.first().map(|segment| segment.base),
             start,
             end,
-            generation: state.generation,
-            removals: state.removals,
+            generation: self.generation,
+            removals: self.removals,
         })
     }
 }
@@ -569,7 +444,7 @@ impl View {
             let found = segment.first_batch(&*log.disk, offset)?;
             if found.is_none_or(|found| found.batch.base_offset > offset) {
                 // A damaged header or a short file looks like a gap.
-                log.find_verified(segment, offset, |_| true)?;
+                log.verifier().find_verified(segment, offset, |_| true)?;
             }
             if let Some(found) = found {
                 let next = segments.get(at + 1).map(|segment| segment.base);
@@ -577,5 +452,12 @@ impl View {
             }
         }
         Ok(None)
+    }
+
+    fn blame(&self, disk: &Disk, error: LogError) -> LogError {
+        match self.segments.iter().find(|segment| segment.is_named_by(&error)) {
+            Some(segment) => segment.blame(disk, error),
+            None => error,
+        }
     }
 }

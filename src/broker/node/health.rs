@@ -81,12 +81,12 @@ fn faults(node: NodeId, image: &MetadataImage, partitions: &Partitions) -> Vec<R
             continue;
         };
         let log = replica.log();
-        if log.is_damaged() || replica.state().conflict().is_some() {
+        if log.segments().is_damaged() || replica.state().conflict().is_some() {
             let fault = if partitions.is_repairing(id) { Fault::Repairing } else { Fault::Damaged };
             faults.push(ReplicaFault::new(id, node, fault));
         } else if log.lost_tail().is_some() && registered.isr.contains(&node) {
             faults.push(ReplicaFault::new(id, node, Fault::Lagging));
-        } else if log.is_volume_full() {
+        } else if log.volume().is_full() {
             faults.push(ReplicaFault::new(id, node, Fault::Full));
         }
         for (follower, lag) in replica.lags() {

@@ -370,12 +370,12 @@ fn claim_home(
     check_empty(config, directories.locked())?;
     let claimed = directories.keeping_owner(|| -> io::Result<_> {
         let directory = LogDirectory::open(dir).map_err(io::Error::other)?;
-        if let Some(meta) = directory.meta().filter(|meta| meta.node_id == node_id) {
+        if let Some(meta) = directory.ownership().meta().filter(|meta| meta.node_id == node_id) {
             return Ok(meta.directory_id);
         }
         // The node adds the cluster ID when it starts with the store.
         let meta = MetaProperties { cluster_id: None, node_id, directory_id };
-        directory.set_meta(meta).map_err(io::Error::other)?;
+        directory.ownership().set_meta(meta).map_err(io::Error::other)?;
         Ok(directory_id)
     })?;
     let path = config.metadata_home().to_owned();

@@ -67,6 +67,7 @@ pub(super) async fn opened_on(
         let directory = LogDirectory::open(Arc::new(dir.clone())).expect("a working disk");
         let directory_id = DirectoryId(uuid::Uuid::from_u128(id));
         directory
+            .ownership()
             .set_meta(MetaProperties { cluster_id: None, node_id: NODE, directory_id })
             .expect("a working disk");
         Arc::new(directory)

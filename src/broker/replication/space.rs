@@ -43,7 +43,7 @@ impl Partitions {
     /// Whether the replica would reject a produce request for lack of disk space.
     pub fn is_full(&self, id: TopicPartition) -> bool {
         let lacks_log = || self.obstacle(id) == Some(super::Obstacle::FullDisk);
-        self.lookup(id).map_or_else(lacks_log, |one| one.log().is_volume_full())
+        self.lookup(id).map_or_else(lacks_log, |one| one.log().volume().is_full())
     }
 
     pub fn set_tenant_usage(&self, bytes: BTreeMap<String, u64>) {

@@ -138,19 +138,19 @@ impl LogView for Log {
     }
 
     fn first_epoch(&self) -> LeaderEpoch {
-        self.leader_epochs().first().map_or(LeaderEpoch::NONE, |first| first.epoch)
+        self.epochs().all().first().map_or(LeaderEpoch::NONE, |first| first.epoch)
     }
 
     fn last_epoch(&self) -> LeaderEpoch {
-        self.latest_epoch().unwrap_or(LeaderEpoch::NONE)
+        self.epochs().latest().unwrap_or(LeaderEpoch::NONE)
     }
 
     fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        self.offset_for_leader_epoch(epoch)
+        self.epochs().end_offset(epoch)
     }
 
     fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
-        let unstable = self.first_unstable_offset(high_watermark);
+        let unstable = self.producers().first_unstable_offset(high_watermark);
         unstable.map_or(high_watermark, |first| first.min(high_watermark))
     }
 }

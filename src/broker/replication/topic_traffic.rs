@@ -106,7 +106,7 @@ impl Partitions {
                 (sample, traffic.requests.each_ref().map(|count| count.load(Relaxed)))
             });
             if !replica.storage().is_offline() {
-                sample.log_bytes += replica.log().size_bytes();
+                sample.log_bytes += replica.log().segments().size_bytes();
             }
         }
         samples.into_values().collect()

@@ -342,7 +342,8 @@ impl Lifecycle {
     ) -> Result<(bool, u64), RegistrationError> {
         let directories = self.partitions.directories();
         let offline = directories.iter().filter(|directory| directory.failure().is_some());
-        let offline = offline.filter_map(|directory| Some(directory.meta()?.directory_id.0));
+        let offline =
+            offline.filter_map(|directory| Some(directory.ownership().meta()?.directory_id.0));
         let applied = i64::try_from(self.published.image().applied_index()).unwrap_or(i64::MAX);
         let mut request = BrokerHeartbeatRequest::default()
             .with_broker_id(self.config.node_id().wire().into())

@@ -60,7 +60,7 @@ async fn report(
     };
     let directories = rooms(partitions).await;
     let led = partitions.all().into_iter().filter(|one| one.state().leader_epoch().is_some());
-    let mut led: Vec<_> = led.map(|one| (one.id(), one.log().size_bytes())).collect();
+    let mut led: Vec<_> = led.map(|one| (one.id(), one.log().segments().size_bytes())).collect();
     // A request then names few topics, and the controller reads its table in order.
     led.sort_unstable();
     // A node that leads nothing has room all the same.
@@ -96,11 +96,11 @@ async fn rooms(partitions: &Partitions) -> Vec<DirectoryRoom> {
 /// The free space of a log directory, unless it has failed or is stalled.
 fn room((directory, space): (Arc<LogDirectory>, Option<Space>)) -> Option<DirectoryRoom> {
     Some(DirectoryRoom {
-        directory_id: directory.meta()?.directory_id.into(),
+        directory_id: directory.ownership().meta()?.directory_id.into(),
         logs: directory.logs().len() as u64,
         bytes: space?
             .room_bytes()
-            .min(space?.usable_bytes.saturating_sub(directory.reserve_bytes())),
+            .min(space?.usable_bytes.saturating_sub(directory.volume().reserve_bytes())),
     })
 }
 

@@ -141,8 +141,8 @@ fn measure(node: NodeId, partitions: &Partitions, image: &MetadataImage) -> Stor
                     continue;
                 };
                 let replicas = state.target_replicas().count() as u64;
-                bytes += log.size_bytes() * replicas;
-                deleted_bytes += log.deleted_bytes() * replicas;
+                bytes += log.segments().size_bytes() * replicas;
+                deleted_bytes += log.segments().deleted_bytes() * replicas;
             }
         }
         if bytes > 0 {

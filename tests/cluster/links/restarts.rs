@@ -118,8 +118,15 @@ async fn a_damaged_mirror_blocks_a_promotion_and_is_named_by_a_failover() {
     mirror.create_link(source.as_source()).await;
     mirror.assert_copy(&source, "t").await;
     machine.first().corrupt("t-0/00000000000000000000.log", 64, 1);
-    let damaged =
-        || mirror.node.context().partitions.all().into_iter().find(|it| it.log().is_damaged());
+    let damaged = || {
+        mirror
+            .node
+            .context()
+            .partitions
+            .all()
+            .into_iter()
+            .find(|it| it.log().segments().is_damaged())
+    };
     eventually("the scrub finds the damage", damaged).await;
 
     let promote = format!("link promote {LINK} --dry-run --quiet-period 1s");

@@ -272,12 +272,12 @@ async fn the_scrub_follows_its_settings_and_finds_a_truncated_segment() {
     }
     let log =
         served.node.context().partitions.directories()[0].log("t", PartitionIndex(0)).unwrap();
-    assert!(!log.is_damaged());
+    assert!(!log.segments().is_damaged());
     machine.first().remove(SEGMENT);
     eventually("the open file is restored", || machine.files("t-0", ".log").pop()).await;
     assert_eq!(numbers(&served, "t").await, all(0..100));
     machine.first().truncate(SEGMENT, 0);
-    eventually("the next pass finds it", || log.is_damaged().then_some(())).await;
+    eventually("the next pass finds it", || log.segments().is_damaged().then_some(())).await;
     served.stop().await;
 }
 
@@ -323,7 +323,7 @@ async fn damage_in_flushed_records_is_not_truncated_after_a_crash() {
         let log = directory.log("t", PartitionIndex(0)).unwrap();
         // Recovery skips a closed segment that the manifest lists.
         fetch_once(&served, 13).await;
-        eventually("the damage is found", || log.is_damaged().then_some(())).await;
+        eventually("the damage is found", || log.segments().is_damaged().then_some(())).await;
         assert_eq!((log.log_end_offset().0, log.lost_tail()), (3_510, None));
         assert_eq!(machine.files("t-0", ".torn"), Vec::<String>::new());
         assert_eq!(served.metric(OFFLINE), Some(0.0));

@@ -86,7 +86,13 @@ async fn has_moved(served: &TestNode, topic: &str, path: &str) {
     }
     let context = served.node.context();
     let mut directories = context.partitions.directories().iter();
-    let to = directories.find(|one| one.location() == path).unwrap().meta().unwrap().directory_id;
+    let to = directories
+        .find(|one| one.location() == path)
+        .unwrap()
+        .ownership()
+        .meta()
+        .unwrap()
+        .directory_id;
     eventually("the controller knows", || {
         let image = context.image();
         let partition = image.topic_by_name(topic)?.partition(PartitionIndex(0))?;
@@ -94,7 +100,8 @@ async fn has_moved(served: &TestNode, topic: &str, path: &str) {
     })
     .await;
     eventually("nothing is left behind", || {
-        let moved = context.partitions.directories().iter().any(|one| !one.moved().is_empty());
+        let moved =
+            context.partitions.directories().iter().any(|one| !one.moved().names().is_empty());
         (!moved).then_some(())
     })
     .await;

@@ -86,7 +86,7 @@ async fn state(node: &TestNode) -> [bool; 4] {
     let log = log(node, "t");
     [
         log.log_start_offset().0 == 0,
-        !log.active_producers().is_empty(),
+        !log.producers().active().is_empty(),
         !offsets.is_empty(),
         code == 0,
     ]

@@ -123,7 +123,10 @@ async fn a_node_can_change_its_id_only_until_it_has_joined() {
     // As after a crash between the writes to the metadata store and to the directory.
     let unclaimed = machine.snapshot();
     let directory = LogDirectory::open(Arc::new(unclaimed.first().clone())).unwrap();
-    directory.set_meta(MetaProperties { cluster_id: None, ..directory.meta().unwrap() }).unwrap();
+    directory
+        .ownership()
+        .set_meta(MetaProperties { cluster_id: None, ..directory.ownership().meta().unwrap() })
+        .unwrap();
     drop(directory);
     for used in [machine.without_store(), unclaimed] {
         let error = cluster.start_alone(3, &used).try_serves().await.err();

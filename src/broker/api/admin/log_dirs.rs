@@ -245,7 +245,7 @@ fn describe(
         let Held { log, is_future, offset_lag, led } = one;
         let Some((topic, partition)) = split_name(log) else { continue };
         if asked.is_none_or(|asked| asked.contains(&(topic.clone(), partition))) {
-            let size = i64::try_from(log.size_bytes()).unwrap_or(i64::MAX);
+            let size = i64::try_from(log.segments().size_bytes()).unwrap_or(i64::MAX);
             let mut described = DescribeLogDirsPartition::default()
                 .with_partition_index(partition)
                 .with_partition_size(size)

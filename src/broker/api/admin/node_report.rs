@@ -195,7 +195,8 @@ async fn report(context: &RequestContext) -> Option<Fields> {
     let clock = context.cluster.clocks.clock();
     health.clock_problem = clock.and_then(|clock| clock.problem());
     let directories = context.partitions.working_directories();
-    let full = directories.filter_map(|one| Some((one.location(), one.shortage()?.to_string())));
+    let full =
+        directories.filter_map(|one| Some((one.location(), one.volume().shortage()?.to_string())));
     health.full_directories = full.collect();
     let image = context.image();
     if context.may(Operation::DescribeConfigs, Resource::CLUSTER) {

@@ -118,7 +118,8 @@ impl Reporter<'_> {
             // The status has the lag only as of the archiver's last decision.
             let from = status.saved_end.max(local_start);
             let has_more = from < log.log_end_offset();
-            remote.upload_lag_bytes = Some(if has_more { log.bytes_from(from).max(1) } else { 0 });
+            remote.upload_lag_bytes =
+                Some(if has_more { log.segments().bytes_from(from).max(1) } else { 0 });
             remote.recovery_point_ms = status.recovery_point_ms(self.now_ms);
         }
         let uploads = archived.zip(status).filter(|_| self.is_health);

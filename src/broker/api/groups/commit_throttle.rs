@@ -45,7 +45,13 @@ impl RequestContext {
     fn commit_rate(&self, group_id: &str) -> Option<u64> {
         let topic = self.image().topic_by_name(OFFSETS_TOPIC)?.id;
         let partition = self.groups.partition_for(group_id).ok()?;
-        Some(self.partitions.lookup(TopicPartition { topic, partition })?.log().commit_rate())
+        Some(
+            self.partitions
+                .lookup(TopicPartition { topic, partition })?
+                .log()
+                .volume()
+                .commit_rate(),
+        )
     }
 }
 

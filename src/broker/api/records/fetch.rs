@@ -356,7 +356,7 @@ fn divergence(
         return Ok(None);
     }
     let log = partition.log();
-    let found = log.offset_for_leader_epoch(last_epoch).filter(|_| from >= log.log_start_offset());
+    let found = log.epochs().end_offset(last_epoch).filter(|_| from >= log.log_start_offset());
     let (epoch, end) = found.ok_or(ResponseError::OffsetOutOfRange)?;
     Ok((epoch < last_epoch || end < from).then_some((epoch, end)))
 }

@@ -174,7 +174,7 @@ async fn list_offset(
             (upload_position(searched, incarnation, timestamp_ms, isolation).boxed(), true)
         }
         special::MAX_TIMESTAMP | 0.. => {
-            (search(searched, timestamp_ms, end()?).boxed(), log.evicted_offsets().is_some())
+            (search(searched, timestamp_ms, end()?).boxed(), log.evicted().offsets().is_some())
         }
         _ => return Err(ResponseError::UnsupportedVersion.into()),
     };
@@ -189,7 +189,7 @@ async fn list_offset(
 
 /// An offset with the epoch in which its record was written.
 fn at(partition: &Partition, offset: Offset) -> Found {
-    let epochs = partition.log().leader_epochs();
+    let epochs = partition.log().epochs().all();
     let last = epochs.iter().rfind(|start| start.start_offset <= offset);
     let leader_epoch = last.map_or(LeaderEpoch::NONE, |start| start.epoch);
     Found { offset: offset.0, timestamp_ms: -1, leader_epoch }
@@ -213,7 +213,7 @@ async fn upload_position(
     let log = partition.log();
     let pending = match end {
         Some(end) => Some(end.max(log.log_start_offset())),
-        None => log.evicted_offsets().is_none().then(|| log.log_start_offset()),
+        None => log.evicted().offsets().is_none().then(|| log.log_start_offset()),
     };
     // As in Kafka, the result is a record that the client can read, and never the log's end.
     let visible = partition.visible_end(isolation).map_err(|error| WireError::from(&error))?;
@@ -260,7 +260,7 @@ pub(crate) async fn offset_for_leader_epoch(
                         .state()
                         .check_leader_epoch(believed, Source::Leader)
                         .map_err(|error| WireError::from(&error))?;
-                    Ok(partition.log().offset_for_leader_epoch(LeaderEpoch(asked.leader_epoch)))
+                    Ok(partition.log().epochs().end_offset(LeaderEpoch(asked.leader_epoch)))
                 });
             match end {
                 Ok(Some((epoch, end))) => answer.with_leader_epoch(epoch.0).with_end_offset(end.0),

@@ -22,7 +22,11 @@ impl RequestContext {
         if !header.has_producer() {
             return Ok(());
         }
-        replica.log().admit_batch(header, || is_verified(self), || self.admission(replica.id()))
+        replica.log().producers().admit_batch(
+            header,
+            || is_verified(self),
+            || self.admission(replica.id()),
+        )
     }
 
     /// Admits the entry that a marker of `producer` creates in a partition.
@@ -39,10 +43,12 @@ impl RequestContext {
         let Some(found) = image.topic_by_name(topic) else { return Ok(()) };
         let at = TopicPartition { topic: found.id, partition: PartitionIndex(index) };
         if let Some(replica) = self.partitions.lookup(at) {
-            return replica.log().admit_producer(producer, self.admission(at));
+            return replica.log().producers().admit(producer, self.admission(at));
         }
         match shard_of(&image, transactional_id).and_then(|shard| self.partitions.lookup(shard)) {
-            Some(shard) => shard.log().reserve_producer(producer, (topic, at), self.admission(at)),
+            Some(shard) => {
+                shard.log().producers().reserve(producer, (topic, at), self.admission(at))
+            }
             // This node is not the coordinator, so the request fails.
             None => Ok(()),
         }

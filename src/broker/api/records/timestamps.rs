@@ -83,7 +83,7 @@ pub(crate) async fn newest(
 
 /// The local start offset, or 0 if nothing is evicted.
 fn evicted_below(partition: &Partition) -> Offset {
-    partition.log().evicted_offsets().map_or(Offset::ZERO, |evicted| evicted.end)
+    partition.log().evicted().offsets().map_or(Offset::ZERO, |evicted| evicted.end)
 }
 
 async fn on_read_threads<T: Send + 'static>(

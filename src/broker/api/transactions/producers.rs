@@ -147,7 +147,7 @@ pub(crate) async fn describe_producers(
             let answer = PartitionResponse::default().with_partition_index(index);
             match context.leader_partition(&reference, PartitionIndex(index)) {
                 Ok(partition) => {
-                    let producers = partition.log().active_producers();
+                    let producers = partition.log().producers().active();
                     let producers = producers.iter().map(|producer| {
                         ProducerState::default()
                             .with_producer_id(producer.producer_id.0.into())

@@ -69,5 +69,7 @@ impl Throttle {
 /// In bytes per second. `None` if this node does not store the shard.
 fn rate(routes: &Routes, partition: PartitionIndex) -> Option<u64> {
     let topic = routes.published.image().topic_by_name(SHARE_STATE_TOPIC)?.id;
-    Some(routes.partitions.lookup(TopicPartition { topic, partition })?.log().commit_rate())
+    Some(
+        routes.partitions.lookup(TopicPartition { topic, partition })?.log().volume().commit_rate(),
+    )
 }

@@ -58,7 +58,7 @@ async fn rewind(
     former: i32,
 ) -> Result<bool, StateError> {
     let log = queue.replica.log();
-    let later = log.leader_epochs().into_iter().find(|it| former >= 0 && it.epoch.0 > former);
+    let later = log.epochs().all().into_iter().find(|it| former >= 0 && it.epoch.0 > former);
     let end = later.map_or_else(|| log.log_end_offset(), |it| it.start_offset).0;
     let stored_end = state.batches.last().map_or(state.start_offset, |last| last.last_offset + 1);
     if stored_end <= end {

@@ -9,17 +9,19 @@
 
 mod spans;
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 use ottla_core::base::Offset;
 
 pub use self::spans::Arrivals;
 use self::spans::Span;
 use super::{
+    RwLock,
     config::LogConfig,
     directory::space::unless_no_space,
     error::LogError,
     integrity::manifest::Manifest,
+    invariants::StateLock,
     partition::{Append, Log, State},
     producers::Origin,
     segment::Segment,
@@ -136,10 +138,16 @@ impl State {
     }
 }
 
-impl Log {
+/// The arrival times of an open log, as replicas exchange them. It holds no lock between calls.
+pub struct ArrivalTimes<'a> {
+    state: &'a StateLock,
+    config: &'a RwLock<Arc<LogConfig>>,
+}
+
+impl ArrivalTimes<'_> {
     /// The arrival times of the local records, for a follower. Empty below metadata level 7.
-    pub fn arrivals(&self) -> Arrivals {
-        let config = self.config();
+    pub fn local(&self) -> Arrivals {
+        let config = Arc::clone(&self.config.read());
         let state = self.state.read();
         if !state.arrivals.is_enabled(&config) {
             return Arrivals::default();
@@ -148,18 +156,24 @@ impl Log {
     }
 
     /// Sets the times of the records that are replicated next. Later ones arrive when they are appended.
-    pub fn expect_arrivals(&self, arrivals: Arrivals) {
+    pub fn expect(&self, arrivals: Arrivals) {
         self.state.write().arrivals.expected = arrivals;
     }
 
     /// Takes the times of a leader whose log this one is a prefix of. Does no I/O.
-    pub fn adopt_arrivals(&self, leaders: Arrivals) {
+    pub fn adopt(&self, leaders: Arrivals) {
         let mut state = self.state.write();
         let (start, end) = (state.log_start_offset, state.log_end_offset);
         let tracker = &mut state.arrivals;
         tracker.known = tracker.known.earliest(&leaders, start..end);
         tracker.expected = leaders.slice(end..leaders.end());
         tracker.open_since_ms = None;
+    }
+}
+
+impl Log {
+    pub const fn arrivals(&self) -> ArrivalTimes<'_> {
+        ArrivalTimes { state: &self.state, config: &self.config }
     }
 
     /// Forgets the times of deleted records, and stores those that have waited long. Blocks.

@@ -1,19 +1,21 @@
 //! What a log has to compact, and how much.
 //!
-//! [`Log::dirtiness`] says what a compaction would do; [`Log::begin_compaction`] begins one, which
-//! `compaction` then carries out.
+//! [`Log::dirtiness`] says what a compaction would do; `compaction` carries it out, while it
+//! has the log's [`Turn`].
 //!
 //! Invariant: only what is stable, flushed and in a closed segment is ever touched, and nothing in a
 //! damaged log.
 
 use std::{
     ops::Range,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use ottla_core::base::Offset;
 
-use super::compaction::{Compaction, Turn};
 use crate::{config::LogConfig, error::LogError, partition::Log, segment::Segment};
 
 /// Rolling an active segment to free fewer bytes does not pay for its successor's files.
@@ -58,11 +60,39 @@ impl Dirtiness {
     }
 }
 
+/// Whether a [`Turn`] of the log exists.
+#[derive(Debug, Default)]
+pub(crate) struct CompactionFlag(AtomicBool);
+
+/// The right to compact a log, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Turn(pub(crate) Arc<Log>);
+
+impl Turn {
+    /// `None` if the turn is taken.
+    pub(crate) fn take(log: &Arc<Log>) -> Option<Self> {
+        let free = !log.compacting.0.swap(true, Ordering::AcqRel);
+        // Lazily, because dropping an unused `Turn` would clear its holder's flag.
+        free.then(|| Self(Arc::clone(log)))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.compacting.0.store(false, Ordering::Release);
+    }
+}
+
 /// Keeps a log from being compacted until it is dropped.
 #[derive(Debug)]
 pub struct CompactionPause(Turn);
 
 impl CompactionPause {
+    /// `None` while a compaction runs.
+    pub fn begin(log: &Arc<Log>) -> Option<Self> {
+        Turn::take(log).map(Self)
+    }
+
     pub fn holds(&self, log: &Arc<Log>) -> bool {
         Arc::ptr_eq(&self.0.0, log)
     }
@@ -77,6 +107,38 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    pub(crate) fn of(
+        log: &Log,
+        config: &LogConfig,
+        now_ms: i64,
+        stable_offset: Offset,
+    ) -> Option<Self> {
+        // An evicted value would outlive its tombstone.
+        if log.segments().is_damaged() || log.evicted().offsets().is_some() {
+            return None;
+        }
+        let first_dirty = log.clean_to();
+        let state = log.state.read();
+        // A record that may still be aborted, truncated or lost must not replace an older one.
+        let bound = stable_offset.min(state.recovery_point);
+        let mut segments = Vec::new();
+        for pair in state.segments.windows(2) {
+            let next = pair[1].base;
+            // A segment that is clean already does not hold back the later ones.
+            let young = config.min_compaction_lag_ms > 0
+                && next > first_dirty
+                && pair[0].max_timestamp().is_some_and(|(max_ms, _)| {
+                    max_ms > now_ms.saturating_sub(config.min_compaction_lag_ms)
+                });
+            if next > bound || young {
+                break;
+            }
+            segments.push((Arc::clone(&pair[0]), next));
+        }
+        let end = segments.last()?.1;
+        (end >= first_dirty).then_some(Self { segments, first_dirty, end })
+    }
+
     pub(crate) fn is_dirty(&self) -> bool {
         self.end > self.first_dirty
     }
@@ -87,11 +149,11 @@ impl Log {
     #[must_use]
     pub fn dirtiness(&self, now_ms: i64, stable_offset: Offset) -> Option<Dirtiness> {
         self.check_open().ok()?;
-        if self.compacting.load(Ordering::Acquire) {
+        if self.compacting.0.load(Ordering::Acquire) {
             return None;
         }
         let config = self.config();
-        let plan = self.plan(&config, now_ms, stable_offset).filter(Plan::is_dirty)?;
+        let plan = Plan::of(self, &config, now_ms, stable_offset).filter(Plan::is_dirty)?;
         let size = |(segment, _): &(Arc<Segment>, Offset)| u64::from(segment.size_bytes());
         let clean = plan.segments.partition_point(|(_, next)| *next <= plan.first_dirty);
         let clean_bytes = plan.segments[..clean].iter().map(size).sum();
@@ -108,34 +170,16 @@ impl Log {
         })
     }
 
-    /// Starts a compaction. `None` while another one runs, or compaction is paused.
-    #[must_use]
-    pub fn begin_compaction(self: &Arc<Self>, how: Compact) -> Option<Compaction> {
-        Some(Compaction::new(self.take_turn()?, how))
-    }
-
-    /// `None` while a compaction runs.
-    pub fn pause_compaction(self: &Arc<Self>) -> Option<CompactionPause> {
-        self.take_turn().map(CompactionPause)
-    }
-
-    /// The exclusive right to compact the log. `None` if it is taken.
-    pub(crate) fn take_turn(self: &Arc<Self>) -> Option<Turn> {
-        let free = !self.compacting.swap(true, Ordering::AcqRel);
-        // Lazily, because dropping an unused `Turn` would clear its holder's flag.
-        free.then(|| Turn(Arc::clone(self)))
-    }
-
     /// The offset below which the log is compacted and stays so. A repair may fill a damaged range
     /// from a peer that has compacted less. Blocks.
     pub fn compacted_to(&self) -> Offset {
-        let damaged = self.damaged_ranges();
+        let damaged = self.segments().damaged_ranges();
         damaged.iter().map(|range| range.offsets.start).fold(self.clean_to(), Offset::min)
     }
 
     /// Makes the active segment cleanable, for a volume that lacks the space to fill it. Blocks.
     pub fn roll_to_reclaim(&self, now_ms: i64) -> Result<(), LogError> {
-        if self.is_damaged() {
+        if self.segments().is_damaged() {
             return Ok(());
         }
         let active = Arc::clone(self.state.read().active());
@@ -167,38 +211,6 @@ impl Log {
         // A point beyond the log's end describes records that this log no longer has.
         let point = point.filter(|point| *point <= state.log_end_offset);
         point.unwrap_or_default().max(state.local_start())
-    }
-
-    pub(crate) fn plan(
-        &self,
-        config: &LogConfig,
-        now_ms: i64,
-        stable_offset: Offset,
-    ) -> Option<Plan> {
-        // An evicted value would outlive its tombstone.
-        if self.is_damaged() || self.evicted_offsets().is_some() {
-            return None;
-        }
-        let first_dirty = self.clean_to();
-        let state = self.state.read();
-        // A record that may still be aborted, truncated or lost must not replace an older one.
-        let bound = stable_offset.min(state.recovery_point);
-        let mut segments = Vec::new();
-        for pair in state.segments.windows(2) {
-            let next = pair[1].base;
-            // A segment that is clean already does not hold back the later ones.
-            let young = config.min_compaction_lag_ms > 0
-                && next > first_dirty
-                && pair[0].max_timestamp().is_some_and(|(max_ms, _)| {
-                    max_ms > now_ms.saturating_sub(config.min_compaction_lag_ms)
-                });
-            if next > bound || young {
-                break;
-            }
-            segments.push((Arc::clone(&pair[0]), next));
-        }
-        let end = segments.last()?.1;
-        (end >= first_dirty).then_some(Plan { segments, first_dirty, end })
     }
 }
 

@@ -16,7 +16,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ops::{ControlFlow, Range},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use ottla_core::{
 
 use super::{
     clean::{AbortedRanges, Filter, LastOfProducers, NewestOffsets},
-    compact::{Compact, Plan, groups},
+    compact::{Compact, Plan, Turn, groups},
     output::{Output, remove_cleaned, remove_cleaned_held},
     swap,
 };
@@ -92,16 +92,6 @@ pub struct Step {
     pub bytes: u64,
     /// What the whole compaction did, after its last step.
     pub done: Option<Compacted>,
-}
-
-/// The right to compact a log, until it is dropped.
-#[derive(Debug)]
-pub(crate) struct Turn(pub(crate) Arc<Log>);
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        self.0.compacting.store(false, Ordering::Release);
-    }
 }
 
 /// A compaction in progress. Only [`Self::step`] and [`Self::abandon`] block.
@@ -172,10 +162,13 @@ struct Located {
 }
 
 impl Compaction {
-    pub(crate) fn new(turn: Turn, how: Compact) -> Self {
+    /// Starts a compaction. `None` while another one runs, or compaction is paused.
+    #[must_use]
+    pub fn begin(log: &Arc<Log>, how: Compact) -> Option<Self> {
+        let turn = Turn::take(log)?;
         let config = turn.0.config();
         let done = Compacted::default();
-        Self {
+        Some(Self {
             turn,
             config,
             how,
@@ -189,7 +182,7 @@ impl Compaction {
             stage: Stage::Begin,
             done,
             generation: 0,
-        }
+        })
     }
 
     /// Keeps the tombstones and markers that a replica which has compacted up to `floor` may need.
@@ -232,7 +225,7 @@ impl Compaction {
     pub fn step(&mut self) -> Result<Step, CompactError> {
         // Each stage stores its successor only on success, so an error leaves `Done`.
         let step = match std::mem::replace(&mut self.stage, Stage::Done) {
-            Stage::Begin => self.begin(),
+            Stage::Begin => self.prepare(),
             Stage::Map(mapping) => self.map(mapping),
             Stage::Rewrite(rewriting) => self.rewrite(rewriting),
             Stage::Done => Ok(self.end(0)),
@@ -267,14 +260,14 @@ impl Compaction {
         Step { bytes, done: Some(self.done) }
     }
 
-    fn begin(&mut self) -> Result<Step, CompactError> {
+    fn prepare(&mut self) -> Result<Step, CompactError> {
         let log = Arc::clone(self.log());
         log.roll_below(self.target, self.how.now_ms)?;
         // What is stable may rest on markers that only now become durable: were one lost after its
         // transaction's data were dropped as aborted, the transaction would be open without them.
         log.flush()?;
         self.generation = log.state.read().generation;
-        let plan = log.plan(&self.config, self.how.now_ms, self.how.stable_offset);
+        let plan = Plan::of(&log, &self.config, self.how.now_ms, self.how.stable_offset);
         let Some(plan) = plan.filter(|plan| plan.is_dirty() || self.rewrites_clean_log) else {
             return Ok(self.end(0));
         };
@@ -292,7 +285,7 @@ impl Compaction {
             end: plan.end,
             newest: NewestOffsets::new(self.how.max_map_bytes),
             last: LastOfProducers::default(),
-            active: log.active_producers().iter().map(|producer| producer.producer_id).collect(),
+            active: log.producers().active().iter().map(|producer| producer.producer_id).collect(),
             skipped: log.state.read().producers.skipped.clone(),
             aborted: AbortedRanges::new(&aborted),
             keeps_tombstones_from: floor,
@@ -449,7 +442,7 @@ impl Compaction {
         if let Some(marker) = output.last_removed_marker() {
             // Before the swap: a replay from an earlier snapshot would miss the marker, and reopen
             // its transaction.
-            self.log().remove_snapshots_up_to(marker)?;
+            self.log().lock_files().remove_snapshots_up_to(marker)?;
         }
         let aborted: Vec<AbortedTxn> =
             aborted.into_values().filter(|txn| output.keeps_marker(txn.last_offset)).collect();
@@ -475,7 +468,7 @@ impl Compaction {
         files: [Arc<dyn File>; 4],
     ) -> Result<bool, LogError> {
         let log = Arc::clone(self.log());
-        let _files = log.lock_files();
+        let locked = log.lock_files();
         log.check_open()?;
         let base = fresh.base;
         // A truncation may have removed the records that replaced those which the output lacks.
@@ -483,7 +476,7 @@ impl Compaction {
             remove_cleaned_held(&log, base)?;
             return Ok(false);
         };
-        log.swap_segments(at..at + old.len(), (fresh, files), swap::CLEANED)?;
+        locked.swap_segments(at..at + old.len(), (fresh, files), swap::CLEANED)?;
         // The swap raised the log's generation by one, which must not count as a truncation.
         self.generation += 1;
         Ok(true)
@@ -551,7 +544,10 @@ impl Source {
     fn open(log: &Log, segment: &Arc<Segment>) -> Result<Self, LogError> {
         let _files = log.lock_files();
         log.check_open()?;
-        Ok(Self { scan: log.verified_scan(segment)?, path: segment.path(Kind::Log).into() })
+        Ok(Self {
+            scan: VerifiedScan::open_with_aborts(log, segment)?,
+            path: segment.path(Kind::Log).into(),
+        })
     }
 
     fn next_header(&mut self, log: &Log) -> Result<Option<Header>, LogError> {
@@ -601,7 +597,7 @@ fn check_space(log: &Log, needed_bytes: u64) -> Result<(), CompactError> {
     let space = log.disk.space_limit()?;
     let floor_bytes = log.disk.volume.reserve.lock().floor_bytes(Writer::Replica);
     let usable_bytes = space.usable_bytes.saturating_sub(floor_bytes);
-    if usable_bytes >= needed_bytes || (log.is_volume_full() && space.usable_bytes > 0) {
+    if usable_bytes >= needed_bytes || (log.volume().is_full() && space.usable_bytes > 0) {
         return Ok(());
     }
     Err(CompactError::NoRoom { log: Arc::clone(&log.name), needed_bytes, usable_bytes })

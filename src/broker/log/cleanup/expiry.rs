@@ -21,21 +21,7 @@ use crate::{
 };
 
 impl Log {
-    /// Corrects the age of each segment that `retention.ms` is about to delete. Holds no lock while
-    /// it reads, so appends continue.
-    pub(crate) fn confirm_expiry(
-        &self,
-        now_ms: i64,
-        high_watermark: Offset,
-    ) -> Result<(), LogError> {
-        let config = self.config();
-        if !config.delete {
-            return Ok(());
-        }
-        self.confirm_ages(now_ms, config.retention_ms, high_watermark, config.retention_bytes >= 0)
-    }
-
-    /// Makes the times of [`Self::local_segments`] reliable for the segments that start below `until`
+    /// Makes the times of [`crate::LocalSegment`] reliable for the segments that start below `until`
     /// and seem older than `retention_ms`. Each segment is read at most once. Blocks.
     pub fn confirm_timestamps(
         &self,
@@ -46,8 +32,10 @@ impl Log {
         self.confirm_ages(now_ms, retention_ms, until, true)
     }
 
-    /// Stops at the first segment that has not expired, unless `checks_all` is set.
-    fn confirm_ages(
+    /// Corrects the age of each segment that `retention_ms` is about to delete. Stops at the first one
+    /// that has not expired, unless `checks_all` is set. Holds no lock while it reads, so appends
+    /// continue.
+    pub(crate) fn confirm_ages(
         &self,
         now_ms: i64,
         retention_ms: i64,

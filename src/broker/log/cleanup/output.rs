@@ -59,7 +59,7 @@ impl Output {
         }
         let Ok(files) = <[Arc<dyn File>; 4]>::try_from(files) else { return Ok(None) };
         // On a full volume, compaction may use more of the reserve, because it frees space.
-        let reclaims = suffix == CLEANED && log.is_volume_full();
+        let reclaims = suffix == CLEANED && log.volume().is_full();
         Ok(Some(Self {
             log: Arc::clone(log),
             config: Arc::clone(config),
@@ -111,7 +111,7 @@ impl Output {
         }
         let Some((bytes, header)) = bytes.zip(header) else { return Ok(()) };
         // No reader has this segment yet, so a batch can be published before it is written.
-        self.segment.publish(&header, Log::limits(&self.config));
+        self.segment.publish(&header, self.config.index_limits());
         self.buffer.extend_from_slice(&bytes);
         if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
     }

@@ -17,8 +17,8 @@ use crate::{
         disk::Disk,
     },
     integrity::suspect::SuspectFile,
-    partition::Log,
     segment::{Kind, Segment, path},
+    write::locks::LockedFiles,
 };
 
 /// The suffix of a compacted segment's files while they are written.
@@ -26,9 +26,9 @@ pub(crate) const CLEANED: &str = ".cleaned";
 /// The suffix of a repaired segment's files while they are written.
 pub(crate) const PATCH: &str = ".patch";
 
-impl Log {
+impl LockedFiles<'_> {
     /// Puts `fresh`, whose synced files end in `suffix`, in the place of the closed segments at `old`.
-    /// Raises the generation by one. The caller holds the files' lock.
+    /// Raises the generation by one.
     pub(crate) fn swap_segments(
         &self,
         old: Range<usize>,

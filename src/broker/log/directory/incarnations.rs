@@ -104,9 +104,9 @@ impl LogDirectory {
             let excess = state.incarnations.len().saturating_sub(INCARNATIONS_MAX);
             state.incarnations.drain(..excess);
         }
-        self.report_missing();
+        self.inventory.report_missing(&self.found);
         // This also writes the state, which makes the incarnation durable.
         self.finish_conversion()?;
-        self.write_inventory()
+        self.inventory.write(&self.logs)
     }
 }

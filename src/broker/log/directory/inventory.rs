@@ -9,7 +9,7 @@
 //! - A loss is recorded in the directory's state before its evidence is removed, and stays there
 //!   until the log has recorded its lost tail.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::base::{Offset, TopicId, TopicPartition};
 use parking_lot::{Mutex, RwLock};
@@ -17,12 +17,13 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
-    LogDirectory, is_log_name, log_name, relocation::Expected, root_files::INVENTORY,
-    space::unless_no_space,
+    Found, LogDirectory, Logs, is_log_name, log_name, moves::MovedLogs, relocation::Expected,
+    root_files::INVENTORY, space::unless_no_space,
 };
 use crate::{
     LostTail,
     error::{Damage, LogError},
+    fs::disk::Disk,
     partition::Log,
 };
 
@@ -47,8 +48,10 @@ impl ExpectedLog {
 /// The topic IDs by log name.
 pub(super) type Listed = BTreeMap<String, u128>;
 
-#[derive(Debug, Default)]
-pub(crate) struct Inventory {
+/// See the module.
+#[derive(Debug)]
+pub struct Inventory {
+    disk: Arc<Disk>,
     /// As last written. Held over the write.
     listed: Mutex<Listed>,
     /// The expected logs that were neither opened nor released yet. Never held over I/O.
@@ -57,21 +60,35 @@ pub(crate) struct Inventory {
     releasing: RwLock<()>,
 }
 
-impl LogDirectory {
+impl Inventory {
+    pub(super) fn new(disk: &Arc<Disk>) -> Self {
+        Self {
+            disk: Arc::clone(disk),
+            listed: Mutex::default(),
+            unopened: Mutex::default(),
+            releasing: RwLock::default(),
+        }
+    }
+
     /// Reads the inventory while the directory opens.
-    pub(super) fn read_inventory(&self) -> Result<Listed, LogError> {
+    pub(super) fn read(&self, found: &Found) -> Result<Listed, LogError> {
         let Some(bytes) = self.disk.read_root(INVENTORY)? else {
-            return Ok(self.missing_with_recovery_point());
+            return Ok(self.missing_with_recovery_point(found));
         };
         let listed: Listed = serde_json::from_slice(&bytes)
             .map_err(|_| self.disk.corrupt(INVENTORY, 0, Damage::Format))?;
-        self.inventory.listed.lock().clone_from(&listed);
+        self.listed.lock().clone_from(&listed);
         Ok(listed)
     }
 
     /// The logs that the inventory, the state or the journal names, unless the node has removed them.
-    pub(super) fn expected_logs(&self, listed: &Listed, journaled: &Expected) -> Expected {
-        let (moved, state) = (self.moved.read(), self.disk.state());
+    pub(super) fn expected_logs(
+        &self,
+        moved: &MovedLogs,
+        listed: &Listed,
+        journaled: &Expected,
+    ) -> Expected {
+        let (moved, state) = (moved.read(), self.disk.state());
         let lost = state.lost.iter().map(|(name, log)| (name, log.topic_id()));
         let listed = listed.iter().map(|(name, id)| (name, TopicId(Uuid::from_u128(*id))));
         let mut expected = Expected::new();
@@ -85,15 +102,15 @@ impl LogDirectory {
     }
 
     /// Starts to track which logs are opened. Runs after the journal's replay.
-    pub(super) fn expect_logs(&self, listed: Listed) {
+    pub(super) fn expect_logs(&self, listed: Listed, found: &Found) {
         let mut unopened = self.disk.state().lost.clone();
         for (name, topic_id) in listed {
-            let reached = self.checkpointed(&name).recovery_point.0;
+            let reached = found.recovery_points.get(&name).copied().unwrap_or_default().0;
             if !self.disk.state().released.contains(&name) {
                 unopened.entry(name).or_insert(ExpectedLog { topic_id, reached });
             }
         }
-        *self.inventory.unopened.lock() = unopened;
+        *self.unopened.lock() = unopened;
     }
 
     /// Durably gives the log `name` a lost tail of unknown length when it is opened.
@@ -102,21 +119,12 @@ impl LogDirectory {
         self.disk.update_state(|state| _ = state.lost.entry(name.to_owned()).or_insert(lost))
     }
 
-    /// Whether the directory lists its logs, but had no record of `name` when it was opened.
-    pub fn is_unexpected(&self, name: &str) -> bool {
-        let has_inventory = self.disk.state().has_all_copies;
-        has_inventory
-            && self.expected_topic(name).is_none()
-            && !self.found.recovery_points.contains_key(name)
-    }
-
     /// Stands in for a lost inventory. The topic IDs are unknown.
-    fn missing_with_recovery_point(&self) -> Listed {
+    fn missing_with_recovery_point(&self, found: &Found) -> Listed {
         // Before the conversion, deletions were not recorded.
         if !self.disk.state().has_all_copies {
             return BTreeMap::new();
         }
-        let found = &self.found;
         let missing = found.recovery_points.iter().filter(|&(name, point)| {
             *point > Offset::ZERO
                 && found.names.binary_search(name).is_err()
@@ -126,18 +134,19 @@ impl LogDirectory {
     }
 
     /// Lists the current logs, and forgets the releases that this makes unnecessary.
-    pub(crate) fn write_inventory(&self) -> Result<(), LogError> {
-        let mut listed = self.inventory.listed.lock();
+    pub(crate) fn write(&self, logs: &Logs) -> Result<(), LogError> {
+        let mut listed = self.listed.lock();
         // Taken before the logs are listed. A release in progress must not be forgotten, because
         // its log may still be open.
-        let no_release = self.inventory.releasing.try_write();
+        let no_release = self.releasing.try_write();
         let unopened = self.unopened_logs().into_iter();
-        let open = self.logs().into_iter().map(|log| (log.name().to_owned(), log.topic_id()));
+        let open: Vec<_> = logs.read().values().cloned().collect();
+        let open = open.into_iter().map(|log| (log.name().to_owned(), log.topic_id()));
         let now: BTreeMap<_, _> =
             unopened.chain(open).map(|(name, id)| (name, id.0.as_u128())).collect();
         if *listed != now {
             // A listed log whose directory a crash has removed would count as lost.
-            self.sync_names()?;
+            self.disk.sync_names()?;
             let bytes = serde_json::to_vec(&now).expect("all keys are strings");
             self.disk.write_root(INVENTORY, bytes)?;
             listed.clone_from(&now);
@@ -153,17 +162,17 @@ impl LogDirectory {
 
     /// The logs that this directory should hold, but that are not open. Does no I/O.
     pub fn unopened_logs(&self) -> Vec<(String, TopicId)> {
-        let unopened = self.inventory.unopened.lock();
+        let unopened = self.unopened.lock();
         unopened.iter().map(|(name, log)| (name.clone(), log.topic_id())).collect()
     }
 
     /// Logs the missing logs that a start has neither released nor re-created in this directory.
-    pub(crate) fn report_missing(&self) {
+    pub(crate) fn report_missing(&self, found: &Found) {
         for (name, _) in self.unopened_logs() {
-            if self.found.names.binary_search(&name).is_err() {
+            if found.names.binary_search(&name).is_err() {
                 tracing::error!(
                     log = name,
-                    directory = self.location(),
+                    directory = self.disk.location(),
                     "a log is missing from its directory and was not re-created there; its \
                      records are lost unless another replica or an offline directory has them"
                 );
@@ -182,15 +191,15 @@ impl LogDirectory {
 
     /// The topic ID that the log `name` should have, until it is opened.
     pub(crate) fn expected_topic(&self, name: &str) -> Option<TopicId> {
-        self.inventory.unopened.lock().get(name).map(|log| log.topic_id())
+        self.unopened.lock().get(name).map(|log| log.topic_id())
     }
 
     /// Durably records that these logs are not expected any more. The caller keeps the result until
     /// they are closed.
     pub fn release(&self, names: Vec<String>) -> Result<impl Drop, LogError> {
-        let releasing = self.inventory.releasing.read();
+        let releasing = self.releasing.read();
         for name in names {
-            self.inventory.unopened.lock().remove(&name);
+            self.unopened.lock().remove(&name);
             let mut state = self.disk.state();
             state.lost.remove(&name);
             state.released.insert(name);
@@ -204,16 +213,16 @@ impl LogDirectory {
     /// Ends the release of an earlier log called `name`, which would hide the loss of the new one.
     /// Its journal entries must be cancelled. During a concurrent release, this is left to the next
     /// checkpoint.
-    pub(crate) fn end_release(&self, name: &str) -> Result<(), LogError> {
+    pub(crate) fn end_release(&self, name: &str, logs: &Logs) -> Result<(), LogError> {
         if !self.disk.state().released.contains(name) {
             return Ok(());
         }
-        let listed = self.inventory.listed.lock();
+        let listed = self.listed.lock();
         if listed.contains_key(name) {
             drop(listed);
-            return self.write_inventory();
+            return self.write(logs);
         }
-        let Some(_no_release) = self.inventory.releasing.try_write() else { return Ok(()) };
+        let Some(_no_release) = self.releasing.try_write() else { return Ok(()) };
         // One write covers all logs of a re-created topic that have no journal entries.
         let mut released = self.disk.state().released.clone();
         released.retain(|other| listed.contains_key(other) || self.disk.has_journaled(other));
@@ -221,28 +230,33 @@ impl LogDirectory {
     }
 
     /// Before the log `name` is created, durably records its loss if it should exist already.
-    pub(crate) fn record_if_lost(&self, name: &str, topic_id: TopicId) -> Result<(), LogError> {
+    pub(crate) fn record_if_lost(
+        &self,
+        name: &str,
+        topic_id: TopicId,
+        found: &Found,
+    ) -> Result<(), LogError> {
         if !self.expects(name, topic_id) {
             return Ok(());
         }
         tracing::error!(
             log = name,
-            directory = self.location(),
+            directory = self.disk.location(),
             "a log is missing; re-creating it as an incomplete replica"
         );
-        let _turn = self.inventory.listed.lock();
+        let _turn = self.listed.lock();
         if self.disk.state().lost.contains_key(name) {
             return self.disk.check();
         }
         // One write covers all missing logs.
-        let mut lost = self.inventory.unopened.lock().clone();
-        lost.retain(|other, _| other == name || self.found.names.binary_search(other).is_err());
+        let mut lost = self.unopened.lock().clone();
+        lost.retain(|other, _| other == name || found.names.binary_search(other).is_err());
         self.disk.update_state(|state| state.lost.extend(lost))
     }
 
     /// Passes a recorded loss on to a log that was just loaded or created.
     pub(crate) fn handle_opened(&self, log: &Log) -> Result<(), LogError> {
-        self.inventory.unopened.lock().remove(log.name());
+        self.unopened.lock().remove(log.name());
         let Some(lost) = self.disk.state().lost.get(log.name()).copied() else { return Ok(()) };
         if [log.topic_id(), TopicId::NONE].contains(&lost.topic_id()) {
             log.mark_lost_tail(LostTail::new(
@@ -254,5 +268,15 @@ impl LogDirectory {
         // One write covers all lost logs. After a crash before it, they are marked again.
         let was_last = self.disk.state().lost.is_empty();
         if was_last { self.disk.write_state() } else { Ok(()) }
+    }
+}
+
+impl LogDirectory {
+    /// Whether the directory lists its logs, but had no record of `name` when it was opened.
+    pub fn is_unexpected(&self, name: &str) -> bool {
+        let has_inventory = self.disk.state().has_all_copies;
+        has_inventory
+            && self.inventory.expected_topic(name).is_none()
+            && !self.found.recovery_points.contains_key(name)
     }
 }

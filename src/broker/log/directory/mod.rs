@@ -23,7 +23,6 @@ pub(super) mod trusted_time;
 
 use std::{
     collections::BTreeMap,
-    io,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -37,21 +36,27 @@ use parking_lot::{Mutex, RwLock};
 
 use self::{
     checkpoint::{
-        CLEAN_SHUTDOWN, META_PROPERTIES, MetaProperties, Offsets, PARTITION_METADATA,
-        decode_offsets, encode_clean_shutdown, encode_partition_metadata,
+        CLEAN_SHUTDOWN, Offsets, PARTITION_METADATA, decode_offsets, encode_clean_shutdown,
+        encode_partition_metadata,
     },
     inventory::Inventory,
+    moves::MovedLogs,
+    ownership::Ownership,
+    space::Volume,
 };
 use super::{
     config::LogConfig,
-    error::{LogError, Operation},
+    error::LogError,
     fs::{
         dir::{Dir, Lock, Space},
         disk::{Disk, DiskId},
     },
     partition::Log,
     recovery::{Checkpointed, Recovery, Redundancy},
-    write::journal::ALL_SEGMENTS,
+    write::{
+        buffering::Buffering,
+        journal::{ALL_SEGMENTS, Journal},
+    },
 };
 
 /// The longest name of a file, in bytes.
@@ -88,26 +93,21 @@ pub enum CreateError {
     Log(#[from] LogError),
 }
 
+/// Open logs by name.
+pub(super) type Logs = RwLock<BTreeMap<Arc<str>, Arc<Log>>>;
+
 /// A directory of logs.
 #[derive(Debug)]
 pub struct LogDirectory {
     pub(super) disk: Arc<Disk>,
     lock: Mutex<Option<Box<dyn Lock>>>,
-    meta: RwLock<Option<MetaProperties>>,
-    pub(super) logs: RwLock<BTreeMap<Arc<str>, Arc<Log>>>,
+    pub(super) logs: Logs,
     /// Copies that are to take the place of a log in another directory, by that log's name.
-    pub(super) futures: RwLock<BTreeMap<Arc<str>, Arc<Log>>>,
-    /// Logs that have moved to another directory: what is left of them here is not used.
-    /// Async tasks read it, so it is never write-locked during I/O.
-    pub(super) moved: RwLock<Offsets>,
+    pub(super) futures: Logs,
+    pub(super) moved: MovedLogs,
     pub(super) found: Found,
     pub(super) inventory: Inventory,
-    deletions: Mutex<u64>,
-    /// Deleted logs whose directory could not be renamed for lack of space. Held over the renames.
-    unrenamed: Mutex<BTreeMap<Arc<str>, TopicId>>,
-    /// Whether a log was deleted or set aside since the last [`Self::sweep`].
-    pub(super) needs_sweep: AtomicBool,
-    strays: Mutex<ownership::Strays>,
+    pub(super) ownership: Ownership,
     /// For the clean shutdown marker.
     broker_epoch: Mutex<Option<BrokerEpoch>>,
     /// Set when the directory closes. No log is created or deleted afterwards.
@@ -122,14 +122,19 @@ pub(super) struct Found {
     pub(super) has_state: bool,
     /// Whether the root files are older than the broker's last registration.
     pub(super) is_outdated: AtomicBool,
-    /// Whether the node's logs have owner markers, which earlier releases did not write.
-    pub(super) is_marked: bool,
     /// The directories of logs, in order.
     pub(super) names: Vec<String>,
     /// Directories of futures, by the name of the log.
     pub(super) futures: BTreeMap<String, String>,
     pub(super) recovery_points: Offsets,
     pub(super) log_starts: Offsets,
+}
+
+impl Found {
+    /// Whether the directory had a log called `name`.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.names.binary_search_by(|found| found.as_str().cmp(name)).is_ok()
+    }
 }
 
 /// The name of a partition's log.
@@ -141,22 +146,43 @@ impl LogDirectory {
     /// A directory that could not be opened, kept as one that is offline.
     #[must_use]
     pub fn failed(dir: Arc<dyn Dir>, error: LogError) -> Self {
+        let disk = Arc::new(Disk::offline(dir, error));
         Self {
-            disk: Arc::new(Disk::offline(dir, error)),
             lock: Mutex::default(),
-            meta: RwLock::default(),
             logs: RwLock::default(),
             futures: RwLock::default(),
-            moved: RwLock::default(),
+            moved: MovedLogs::new(&disk, Offsets::new()),
             broker_epoch: Mutex::default(),
             found: Found::default(),
-            inventory: Inventory::default(),
-            deletions: Mutex::default(),
-            unrenamed: Mutex::default(),
-            needs_sweep: AtomicBool::default(),
-            strays: Mutex::default(),
+            inventory: Inventory::new(&disk),
+            ownership: Ownership::new(&disk, None, false, 0),
             closed: RwLock::default(),
+            disk,
         }
+    }
+
+    pub fn volume(&self) -> &Volume {
+        &self.disk.volume
+    }
+
+    pub fn journal(&self) -> &Journal {
+        &self.disk.journal
+    }
+
+    pub fn buffering(&self) -> &Buffering {
+        &self.disk.buffering
+    }
+
+    pub const fn ownership(&self) -> &Ownership {
+        &self.ownership
+    }
+
+    pub const fn inventory(&self) -> &Inventory {
+        &self.inventory
+    }
+
+    pub const fn moved(&self) -> &MovedLogs {
+        &self.moved
     }
 
     /// Calls `then` once: when the directory goes offline, or immediately if it is offline.
@@ -188,7 +214,7 @@ impl LogDirectory {
     /// shortage.
     pub fn space_limit(&self) -> Result<Space, LogError> {
         let space = self.disk.space_limit()?;
-        let is_full = !space.is_measured() && self.shortage().is_some();
+        let is_full = !space.is_measured() && self.volume().shortage().is_some();
         Ok(if is_full { Space { usable_bytes: 0, ..space } } else { space })
     }
 
@@ -225,23 +251,6 @@ impl LogDirectory {
         self.disk.rebuilt_files.load(Ordering::Relaxed)
     }
 
-    /// The directory's identity. `None` if it was never used.
-    #[must_use]
-    pub fn meta(&self) -> Option<MetaProperties> {
-        *self.meta.read()
-    }
-
-    /// Stores the directory's identity.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub fn set_meta(&self, meta: MetaProperties) -> Result<(), LogError> {
-        let mut held = self.meta.write();
-        self.disk.write_root(META_PROPERTIES, meta.encode().into_bytes())?;
-        *held = Some(meta);
-        Ok(())
-    }
-
     /// The logs that were found, each to be loaded with [`Self::load`].
     #[must_use]
     pub fn found(&self) -> Vec<String> {
@@ -266,7 +275,7 @@ impl LogDirectory {
         now_ms: i64,
     ) -> Result<(Arc<Log>, Recovery), LogError> {
         self.load_without_expiry(name, config, Redundancy::Replicated, now_ms)
-            .inspect(|(log, _)| log.expire_producers(now_ms))
+            .inspect(|(log, _)| log.producers().expire(now_ms))
     }
 
     /// Like [`Self::load`], but expires no producers, because a node that starts has not checked its
@@ -288,8 +297,8 @@ impl LogDirectory {
             checkpointed.committed = committed.unwrap_or_default();
         }
         if self.found.is_outdated.load(Ordering::Acquire)
-            && let Some(expected) = self.expected_topic(name)
-            && !self.is_same_log(name, expected)?
+            && let Some(expected) = self.inventory.expected_topic(name)
+            && !self.ownership.is_same_log(name, expected)?
         {
             // The checkpoints are those of an earlier topic with this name.
             self.forget(name)?;
@@ -297,7 +306,7 @@ impl LogDirectory {
         }
         let (log, recovery) = Log::open(&self.disk, name, config, checkpointed, now_ms)
             .map_err(|error| self.disk.fail(error))?;
-        self.handle_opened(&log)?;
+        self.inventory.handle_opened(&log)?;
         let end = log.log_end_offset();
         if let Some(high_watermark) = self.high_watermark(name).filter(|offset| *offset > end) {
             tracing::warn!(
@@ -377,7 +386,7 @@ impl LogDirectory {
                 // The log may hold flushed records already, so this cannot wait for a flush.
                 let text = encode_partition_metadata(topic_id);
                 self.disk.replace(&format!("{name}/{PARTITION_METADATA}"), text.as_bytes())?;
-                self.write_marker(&name, &name, topic_id)?;
+                self.ownership.write_marker(&name, &name, topic_id)?;
                 *log.topic_id.write() = topic_id;
             }
             if log.topic_id() == topic_id {
@@ -390,22 +399,22 @@ impl LogDirectory {
         let _open = self.stay_open(&name)?;
         let _critical = self.disk.critical()?;
         self.disk.begin()?;
-        self.finish_deletions()?;
+        self.ownership.finish_deletions()?;
         // The files of a log that has moved away would be taken for this one's.
         self.delete_moved(&name)?;
         // The loss is recorded before `forget` erases its evidence. The release ends after
         // `forget`, because the earlier log's journal entries must be cancelled by then.
-        self.record_if_lost(&name, topic_id)?;
+        self.inventory.record_if_lost(&name, topic_id, &self.found)?;
         self.forget(&name)?;
-        self.end_release(&name)?;
-        let is_empty = self.create_log_directory(&name, &name, topic_id)?;
-        self.write_metadata(&name, topic_id)?;
+        self.inventory.end_release(&name, &self.logs)?;
+        let is_empty = self.ownership.create_log_directory(&name, &name, topic_id)?;
+        self.ownership.write_metadata(&name, topic_id)?;
         let log = Arc::new(if is_empty {
             Log::create(&self.disk, &name, config, topic_id, now_ms)?
         } else {
             Log::open(&self.disk, &name, config, Checkpointed::NEW, now_ms)?.0
         });
-        self.handle_opened(&log)?;
+        self.inventory.handle_opened(&log)?;
         self.insert_log(&log);
         Ok(log)
     }
@@ -425,16 +434,7 @@ impl LogDirectory {
         disk.checkpoints().iter().try_for_each(|one| disk.lower(one, name, Offset::ZERO))
     }
 
-    pub(super) fn write_metadata(&self, name: &str, topic_id: TopicId) -> Result<(), LogError> {
-        let metadata = format!("{name}/{PARTITION_METADATA}");
-        self.disk.run(Operation::Write, &metadata, |dir| {
-            let file = dir.open(&metadata, super::fs::dir::Open::Truncated)?;
-            let text = encode_partition_metadata(topic_id);
-            file.write_at(0, &mut [io::IoSlice::new(text.as_bytes())])
-        })
-    }
-
-    /// Takes a log out of use and renames its directory; [`Self::sweep`] removes the files.
+    /// Takes a log out of use and renames its directory; [`Ownership::sweep`] removes the files.
     ///
     /// # Errors
     /// If the disk fails.
@@ -454,85 +454,18 @@ impl LogDirectory {
         // seems lost.
         let _released = {
             let _open = self.stay_open(first)?;
-            self.release(names.clone())?
+            self.inventory.release(names.clone())?
         };
         for name in &names {
             let _open = self.stay_open(name)?;
             let Some(log) = self.logs.write().remove(&**name) else { continue };
-            self.delete_log(&log)?;
+            self.ownership.delete_log(&log)?;
         }
-        self.sync_names()?;
+        self.disk.sync_names()?;
         for checkpoint in self.disk.checkpoints() {
             names.iter().for_each(|name| checkpoint.lower_in_memory(name, Offset::ZERO));
         }
         Ok(())
-    }
-
-    /// Closes a log and renames its directory for [`Self::sweep`]. Works on a full disk.
-    pub(super) fn delete_log(&self, log: &Log) -> Result<(), LogError> {
-        let mut unrenamed = self.unrenamed.lock();
-        match self.put_away(log, DELETED) {
-            Err(error) if error.is_no_space() => {
-                // Removing the segments frees space, so that `finish_deletions` can repeat the
-                // rename.
-                unrenamed.insert(Arc::clone(&log.name), log.topic_id());
-                self.needs_sweep.store(true, Ordering::Release);
-                let segments = log.state.read().segments.clone();
-                segments.iter().try_for_each(|segment| segment.remove(&self.disk))
-            }
-            renamed => renamed,
-        }
-    }
-
-    /// Renames the directories that [`Self::delete_log`] could not, which frees their names.
-    pub(super) fn finish_deletions(&self) -> Result<(), LogError> {
-        let mut unrenamed = self.unrenamed.lock();
-        while let Some(entry) = unrenamed.first_entry() {
-            self.rename_away(entry.key(), *entry.get(), DELETED)?;
-            entry.remove();
-            self.sync_names()?;
-        }
-        Ok(())
-    }
-
-    /// Whether [`Self::sweep`] has deleted logs to remove. Does no I/O.
-    pub fn needs_sweep(&self) -> bool {
-        self.needs_sweep.load(Ordering::Acquire)
-    }
-
-    /// Makes the names of the logs' directories survive a power cut.
-    pub(super) fn sync_names(&self) -> Result<(), LogError> {
-        self.disk.run(Operation::Sync, "", |dir| dir.sync_dir(""))
-    }
-
-    /// Closes a log and renames its directory. The new name is durable only after
-    /// [`Self::sync_names`].
-    pub(super) fn put_away(&self, log: &Log, suffix: &str) -> Result<(), LogError> {
-        // Other threads open the log's files by name, and those names are about to be free.
-        let _halted = log.halt();
-        log.discard();
-        self.rename_away(&log.name, log.topic_id(), suffix).map(drop)
-    }
-
-    /// Gives a directory a unique name that ends in `suffix`, and returns that name.
-    pub(super) fn rename_away(
-        &self,
-        name: &str,
-        topic_id: TopicId,
-        suffix: &str,
-    ) -> Result<String, LogError> {
-        let number = {
-            let mut deletions = self.deletions.lock();
-            *deletions += 1;
-            *deletions
-        };
-        // The ID distinguishes it from a later log of that name, and the number from its other
-        // deletions. A long name is truncated.
-        let end = format!(".{}{number}{suffix}", topic_id.0.simple());
-        let to = format!("{}{end}", name.get(..NAME_MAX - end.len()).unwrap_or(name));
-        self.disk.run(Operation::Rename, name, |dir| dir.rename(name, &to))?;
-        self.needs_sweep.fetch_or(suffix == DELETED || suffix == moves::STRAY, Ordering::AcqRel);
-        Ok(to)
     }
 
     /// Writes recovery points and log start offsets, so that a restart has less to recover and
@@ -543,13 +476,14 @@ impl LogDirectory {
     pub fn checkpoint(&self) -> Result<(), LogError> {
         self.disk.measure_quarantine()?;
         self.finish_conversion()?;
-        self.write_inventory()?;
+        self.inventory.write(&self.logs)?;
         let of = |offset: fn(&Log) -> Offset| {
             let logs = self.logs().into_iter().chain(self.futures());
             logs.map(|log| (log.key.to_string(), offset(&log))).collect::<Offsets>()
         };
-        self.disk
-            .write_checkpoint(&self.disk.recovery_points, || of(Log::recovery_point_of_start))?;
+        self.disk.write_checkpoint(&self.disk.recovery_points, || {
+            of(|log| log.state.read().recovery_point_of_start())
+        })?;
         self.disk.write_checkpoint(&self.disk.log_starts, || {
             let mut starts = of(Log::log_start_offset);
             starts.retain(|_, start| *start > Offset::ZERO);
@@ -598,8 +532,7 @@ impl LogDirectory {
         if closed.as_ref().is_err_and(LogError::is_no_space) {
             // The directory is online, so only this keeps queued jobs from writing to it.
             for log in &logs {
-                let _halted = log.halt();
-                log.discard();
+                log.halt().discard();
             }
         } else {
             closed.clone()?;
@@ -625,7 +558,7 @@ impl LogDirectory {
         self.disk.begin()?;
         // Every log is synced by now. The marker comes last, so a crash before it leads to
         // recovery.
-        self.remove_journal()?;
+        self.disk.journal.remove(&self.disk)?;
         self.checkpoint()?;
         // The marker must not vouch for a checkpoint that was replaced while the node ran.
         self.disk.scrub_root_files()?;

@@ -10,7 +10,7 @@
 //! the copy has the log's name, and the new one from then on, because the old one has recorded the
 //! move before. Records appended after the rename are only in the new one.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 use ottla_core::base::{LeaderEpoch, Offset, PartitionIndex};
@@ -22,7 +22,7 @@ use super::{
     read_offsets,
 };
 use crate::{
-    cleanup::compaction::Turn,
+    cleanup::compact::Turn,
     config::LogConfig,
     error::{AppendError, Damage, LogError, Operation},
     fs::disk::Disk,
@@ -31,7 +31,7 @@ use crate::{
     recovery::Checkpointed,
     remote::eviction::StoredCopy,
     segment::header,
-    write::journal::ALL_SEGMENTS,
+    write::{append::Appender, journal::ALL_SEGMENTS},
 };
 
 pub(crate) const FUTURE: &str = "-future";
@@ -99,9 +99,78 @@ pub struct Copied {
 #[derive(Debug)]
 pub struct CopyTurn(#[expect(dead_code, reason = "held for its drop")] Turn);
 
+impl CopyTurn {
+    /// Keeps the log from being compacted while it is copied. `None` while a compaction runs.
+    #[must_use]
+    pub fn begin(log: &Arc<Log>) -> Option<Self> {
+        Turn::take(log).map(Self)
+    }
+}
+
 /// The name of the log that a directory holds the future of.
 pub(crate) fn key_of(name: &str) -> Option<&str> {
     Some(name.strip_suffix(FUTURE)?.rsplit_once('.')?.0)
+}
+
+/// The logs that have moved to another directory. What is left of them here is not used.
+#[derive(Debug)]
+pub struct MovedLogs {
+    disk: Arc<Disk>,
+    /// Async tasks read it, so it is never write-locked during I/O.
+    ends: parking_lot::RwLock<Offsets>,
+}
+
+impl MovedLogs {
+    pub(super) fn new(disk: &Arc<Disk>, ends: Offsets) -> Self {
+        Self { disk: Arc::clone(disk), ends: ends.into() }
+    }
+
+    /// The end offset that each log had when it moved.
+    pub(super) fn read(&self) -> impl Deref<Target = Offsets> {
+        self.ends.read()
+    }
+
+    /// The logs that have moved away, and are still there.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        self.ends.read().keys().cloned().collect()
+    }
+
+    /// Whether this log has moved away, and is still there.
+    #[must_use]
+    pub fn has(&self, topic: &str, partition: PartitionIndex) -> bool {
+        self.ends.read().contains_key(&format!("{topic}-{partition}"))
+    }
+
+    /// Notes that a log is used here after all, as its copy never took its place. Before the logs
+    /// are loaded.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub(crate) fn remove(&self, name: &str) -> Result<(), LogError> {
+        self.change(|moved| moved.remove(name).is_some())
+    }
+
+    pub fn insert(&self, name: &str, end: Offset) -> Result<(), LogError> {
+        self.change(|moved| {
+            moved.insert(name.to_owned(), end);
+            true
+        })
+    }
+
+    /// Applies `change`, which returns whether to write the result. Readers see the old entries
+    /// during the write, and the new ones afterwards even if it failed.
+    fn change(&self, change: impl FnOnce(&mut Offsets) -> bool) -> Result<(), LogError> {
+        let current = self.ends.upgradable_read();
+        let mut moved = current.clone();
+        if !change(&mut moved) {
+            return Ok(());
+        }
+        let _critical = self.disk.critical()?;
+        let written = write_moved(&self.disk, &moved);
+        *parking_lot::RwLockUpgradableReadGuard::upgrade(current) = moved;
+        written
+    }
 }
 
 /// The logs that have moved away, as far as anything is left of them.
@@ -121,24 +190,9 @@ fn write_moved(disk: &Disk, moved: &Offsets) -> Result<(), LogError> {
     disk.write_root(MOVED, encode_offsets(moved).into_bytes())
 }
 
-impl Log {
-    /// Keeps the log from being compacted while it is copied. `None` while a compaction runs.
-    #[must_use]
-    pub fn begin_copy(self: &Arc<Self>) -> Option<CopyTurn> {
-        self.take_turn().map(CopyTurn)
-    }
-
-    fn generation(&self) -> u64 {
-        self.state.read().generation
-    }
-
-    fn first_base(&self) -> Offset {
-        self.state.read().segments[0].base
-    }
-
+impl Appender<'_> {
     /// Takes over the state that copying the records does not transfer.
-    fn adopt(&self, from: &Self) {
-        let _appender = self.appender();
+    fn adopt(&self, from: &Log) {
         let mut state = self.state.write();
         let source = from.state.read();
         state.adopt_log_start(source.log_start_offset);
@@ -147,7 +201,7 @@ impl Log {
         state.epochs = source.epochs.clone();
         state.arrivals = source.arrivals.for_copy(source.log_end_offset);
         state.lost_tail = source.lost_tail;
-        self.epochs_dirty.store(true, Ordering::Release);
+        self.epoch_checkpoint.mark_dirty();
     }
 }
 
@@ -178,7 +232,7 @@ impl LogDirectory {
     ) -> Result<Option<Arc<Log>>, LogError> {
         let Some(name) = self.found.futures.get(of) else { return Ok(None) };
         let _critical = self.disk.critical()?;
-        if !self.claim_future(name, of, source.topic_id())? {
+        if !self.ownership.claim_future(name, of, source.topic_id())? {
             return Ok(None);
         }
         // The clean shutdown marker does not cover it, because it may not have been open then.
@@ -199,7 +253,7 @@ impl LogDirectory {
     /// If the disk fails.
     pub fn delete_found_future(&self, of: &str) -> Result<(), LogError> {
         let Some(name) = self.found.futures.get(of) else { return Ok(()) };
-        self.delete_unopened(name, of)
+        self.ownership.delete_unopened(name, of)
     }
 
     /// Starts the copy of a log of another directory, or returns the existing one.
@@ -218,19 +272,19 @@ impl LogDirectory {
         let key = &of.key;
         let _open = self.stay_open(key)?;
         let _critical = self.disk.critical()?;
-        self.finish_deletions()?;
-        self.check_name(key)?;
+        self.ownership.finish_deletions()?;
+        self.ownership.check_name(key)?;
         self.forget(key)?;
         let name = future_name(key, of.topic_id());
-        self.create_log_directory(&name, key, of.topic_id())?;
-        self.write_metadata(&name, of.topic_id())?;
+        self.ownership.create_log_directory(&name, key, of.topic_id())?;
+        self.ownership.write_metadata(&name, of.topic_id())?;
         let (future, _) = Log::open(&self.disk, &name, config, Checkpointed::NEW, now_ms)?;
         let future = Arc::new(future);
         self.futures.write().insert(Arc::clone(&future.key), Arc::clone(&future));
         Ok(future)
     }
 
-    /// Gives up a copy; [`Self::sweep`] removes its files.
+    /// Gives up a copy; [`super::Ownership::sweep`] removes its files.
     ///
     /// # Errors
     /// If the disk fails.
@@ -239,53 +293,11 @@ impl LogDirectory {
         if self.futures.write().remove(&future.key).is_none() {
             return Ok(());
         }
-        self.delete_log(future)?;
-        self.sync_names()
+        self.ownership.delete_log(future)?;
+        self.disk.sync_names()
     }
 
-    /// The logs that have moved away, and are still there.
-    #[must_use]
-    pub fn moved(&self) -> Vec<String> {
-        self.moved.read().keys().cloned().collect()
-    }
-
-    /// Whether this log has moved away, and is still there.
-    #[must_use]
-    pub fn has_moved(&self, topic: &str, partition: PartitionIndex) -> bool {
-        self.moved.read().contains_key(&format!("{topic}-{partition}"))
-    }
-
-    /// Notes that a log is used here after all, as its copy never took its place. Before the logs
-    /// are loaded.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub(crate) fn keep_moved(&self, name: &str) -> Result<(), LogError> {
-        self.change_moved(|moved| moved.remove(name).is_some())
-    }
-
-    pub fn note_moved(&self, name: &str, end: Offset) -> Result<(), LogError> {
-        self.change_moved(|moved| {
-            moved.insert(name.to_owned(), end);
-            true
-        })
-    }
-
-    /// Applies `change`, which returns whether to write the result. Readers see the old entries
-    /// during the write, and the new ones afterwards even if it failed.
-    fn change_moved(&self, change: impl FnOnce(&mut Offsets) -> bool) -> Result<(), LogError> {
-        let current = self.moved.upgradable_read();
-        let mut moved = current.clone();
-        if !change(&mut moved) {
-            return Ok(());
-        }
-        let _critical = self.disk.critical()?;
-        let written = write_moved(&self.disk, &moved);
-        *parking_lot::RwLockUpgradableReadGuard::upgrade(current) = moved;
-        written
-    }
-
-    /// Deletes what is left of a log that has moved away. [`Self::sweep`] removes its files.
+    /// Deletes what is left of a log that has moved away. [`super::Ownership::sweep`] removes its files.
     ///
     /// # Errors
     /// If the disk fails.
@@ -294,10 +306,10 @@ impl LogDirectory {
             return Ok(());
         }
         let _critical = self.disk.critical()?;
-        drop(self.release(vec![name.to_owned()])?);
+        drop(self.inventory.release(vec![name.to_owned()])?);
         // The record of the move is removed last. Without it, the old files would pass for the log.
-        self.delete_unopened(name, name)?;
-        self.keep_moved(name)
+        self.ownership.delete_unopened(name, name)?;
+        self.moved.remove(name)
     }
 
     /// Sets a log aside that belongs to another directory by now. Only an operator removes it.
@@ -307,11 +319,11 @@ impl LogDirectory {
     pub fn set_aside(&self, log: &Log) -> Result<(), LogError> {
         let _critical = self.disk.critical()?;
         self.disk.discard_journaled(&log.name, ALL_SEGMENTS, || log.flush().map(drop))?;
-        log.write_buffer()?;
-        let _released = self.release(vec![log.name().to_owned()])?;
+        log.segments().write_buffer()?;
+        let _released = self.inventory.release(vec![log.name().to_owned()])?;
         self.logs.write().remove(&log.name);
-        self.put_away(log, STRAY)?;
-        self.sync_names()
+        self.ownership.put_away(log, STRAY)?;
+        self.disk.sync_names()
     }
 }
 
@@ -323,12 +335,12 @@ impl LogDirectory {
 pub fn settle(directories: &[Arc<LogDirectory>]) -> Result<(), LogError> {
     let working = || directories.iter().filter(|one| one.failure().is_none());
     for directory in working() {
-        for name in directory.moved() {
+        for name in directory.moved.names() {
             let others = || working().filter(|other| !Arc::ptr_eq(other, directory));
             let arrived = others().any(|other| other.found().contains(&name));
             let copied = others().any(|other| other.found.futures.contains_key(&name));
             if copied && !arrived {
-                directory.keep_moved(&name)?;
+                directory.moved.remove(&name)?;
             }
         }
     }
@@ -340,19 +352,19 @@ pub fn settle(directories: &[Arc<LogDirectory>]) -> Result<(), LogError> {
 /// # Errors
 /// See [`CopyError`].
 pub fn copy(source: &Log, future: &Log, max_bytes: u32, now_ms: i64) -> Result<Copied, CopyError> {
-    source.check_undamaged()?;
-    if future.is_damaged() {
+    source.segments().check_undamaged()?;
+    if future.segments().is_damaged() {
         future.truncate_fully_and_start_at(source.log_start_offset())?;
     }
-    let generation = source.generation();
+    let generation = source.state.read().generation;
     agree(source, future)?;
-    let (start, is_evicted) = match source.evicted_offsets() {
+    let (start, is_evicted) = match source.evicted().offsets() {
         Some(evicted) => (evicted.end, true),
         None => (source.log_start_offset(), false),
     };
     if is_evicted {
         copy_history(source, future)?;
-    } else if future.first_base() > start {
+    } else if future.segments().first_base() > start {
         // A crash has brought back what had been deleted.
         future.truncate_fully_and_start_at(start)?;
     }
@@ -369,13 +381,13 @@ pub fn copy(source: &Log, future: &Log, max_bytes: u32, now_ms: i64) -> Result<C
     let read = slice.read_at(0, &mut bytes);
     // Checked after the read and before its error: a truncation may have shortened the file, or put
     // other records at these positions.
-    if source.generation() != generation {
+    if source.state.read().generation != generation {
         return again(source, from);
     }
     // The read's own error does not show the cause, but the log's state does.
-    let cause = || source.disk.check().and_then(|()| source.check_undamaged()).err();
+    let cause = || source.disk.check().and_then(|()| source.segments().check_undamaged()).err();
     read.map_err(|_| cause().unwrap_or_else(|| closed(source)))?;
-    let left_bytes = source.bytes_behind(&slice);
+    let left_bytes = source.segments().bytes_behind(&slice);
     let batches = split(bytes.into())?;
     let first = batches.first().map_or(from, |(base, _)| *base);
     if is_evicted && future.log_end_offset() != from {
@@ -402,7 +414,7 @@ pub fn copy(source: &Log, future: &Log, max_bytes: u32, now_ms: i64) -> Result<C
 /// Starts the copy at the log's local start offset, unless it already continues from there.
 fn copy_history(source: &Log, future: &Log) -> Result<(), LogError> {
     let local_start = source.local_start_offset();
-    let fits = future.first_base() <= local_start
+    let fits = future.segments().first_base() <= local_start
         && future.log_start_offset() <= source.log_start_offset();
     if fits && future.log_end_offset() > local_start {
         return Ok(());
@@ -417,7 +429,7 @@ fn copy_history(source: &Log, future: &Log) -> Result<(), LogError> {
 
 fn again(source: &Log, from: Offset) -> Result<Copied, CopyError> {
     source.check_open()?;
-    Ok(Copied { bytes: 0, left_bytes: source.bytes_from(from).max(1) })
+    Ok(Copied { bytes: 0, left_bytes: source.segments().bytes_from(from).max(1) })
 }
 
 fn closed(log: &Log) -> LogError {
@@ -447,14 +459,14 @@ fn agree(source: &Log, future: &Log) -> Result<(), LogError> {
             let end = source.log_end_offset();
             return if held > end { future.truncate_to(end) } else { Ok(()) };
         };
-        let to = match source.offset_for_leader_epoch(latest.epoch) {
+        let to = match source.epochs().end_offset(latest.epoch) {
             Some((epoch, end)) if epoch == latest.epoch && end >= held => return Ok(()),
             Some((epoch, end)) if epoch == latest.epoch => end,
             Some((_, end)) => end.min(latest.start_offset),
             None => latest.start_offset,
         };
         // The epoch that this uncovers may have diverged too, hence the loop.
-        future.truncate_to(future.before_evicted(to))?;
+        future.truncate_to(future.evicted().truncation_point(to))?;
     }
 }
 
@@ -464,14 +476,14 @@ fn follow_start(source: &Log, future: &Log, now_ms: i64) -> Result<(), LogError>
     if start > future.log_start_offset() {
         future.delete_records(start, start)?;
     }
-    if let Some(evicted) = source.evicted_offsets()
-        && let Some(last_epoch) = source.epoch_at(evicted.end.plus(-1))
-        && let Some(incarnation) = source.evicted_incarnation()
+    if let Some(evicted) = source.evicted().offsets()
+        && let Some(last_epoch) = source.epochs().at(evicted.end.plus(-1))
+        && let Some(incarnation) = source.evicted().incarnation()
     {
         future.evict(
             StoredCopy { end: evicted.end, last_epoch, incarnation },
             // Read after the offsets, so that it covers them.
-            source.evicted_newest_ms(),
+            source.evicted().newest_ms(),
             evicted.end,
             now_ms,
         )?;
@@ -490,7 +502,7 @@ pub fn swap(
     now_ms: i64,
     publish: impl FnOnce(&Arc<Log>),
 ) -> Result<Arc<Log>, SwapError> {
-    let _halted = source.halt();
+    let halted = source.halt();
     source.check_open()?;
     if to.moved.read().contains_key(&*source.key) {
         return Err(SwapError::Occupied { location: to.location() });
@@ -506,7 +518,7 @@ pub fn swap(
     }
     future.set_mirror_epochs(source.mirror_epochs())?;
     source.lost_tail().map_or(Ok(()), |lost| future.mark_lost_tail(lost))?;
-    future.adopt(source);
+    future.appender().adopt(source);
     future.dir_changes.add();
     future.flush()?;
     // With the start and the recovery point of the copy, under the name that it is about to get.
@@ -517,13 +529,13 @@ pub fn swap(
     }
     // The move is recorded before the rename, so that a crash never leaves two current logs. If the
     // rename has not happened by then, `settle` withdraws the record.
-    from.note_moved(&source.key, end)?;
+    from.moved.insert(&source.key, end)?;
     let log = match take_name(source, future, to, now_ms) {
         Ok(log) => log,
         Err(error) => {
             // The source is still complete even if the rename succeeded, because nothing was
             // appended.
-            from.keep_moved(&source.key)?;
+            from.moved.remove(&source.key)?;
             return Err(error.into());
         }
     };
@@ -531,7 +543,7 @@ pub fn swap(
     to.insert_log(&log);
     from.logs.write().remove(&source.name);
     publish(&log);
-    source.discard();
+    halted.discard();
     Ok(log)
 }
 
@@ -561,9 +573,9 @@ fn take_name(
         let end = state.log_end_offset;
         state.durable.truncate(end);
     }
-    log.epochs_dirty.store(true, Ordering::Release);
-    log.inherit_producer_owners(source);
+    log.epoch_checkpoint.mark_dirty();
+    log.producer_charges.inherit_owners(&source.producer_charges, &log.state);
     log.dir_changes.add();
-    log.sync_snapshot(source.log_end_offset())?;
+    log.snapshots.sync(source.log_end_offset())?;
     Ok(Arc::new(log))
 }

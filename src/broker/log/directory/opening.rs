@@ -3,10 +3,7 @@
 //! Invariant: all directories are read before any journal is replayed, because a journal's entries
 //! may belong to a log that is now in another directory (`relocation`).
 
-use std::{
-    io,
-    sync::{Arc, atomic::AtomicBool},
-};
+use std::{io, sync::Arc};
 
 use ottla_core::base::TopicId;
 use parking_lot::{Mutex, RwLock};
@@ -19,8 +16,10 @@ use super::{
     },
     incarnations::read_clean_shutdown,
     inventory::{Inventory, Listed},
-    is_log_name, moves, number_of,
-    ownership::MARKED,
+    is_log_name,
+    moves::{self, MovedLogs},
+    number_of,
+    ownership::{MARKED, Ownership},
     read_offsets,
     relocation::{Expected, Relocations},
 };
@@ -74,7 +73,7 @@ impl LogDirectory {
             // A journaled log that any directory has is not lost, although it may have been moved.
             let mut missing = one.survey.logs.clone();
             missing.retain(|name, _| {
-                !all.iter().flatten().any(|other| other.directory.has_found(name))
+                !all.iter().flatten().any(|other| other.directory.found.has(name))
             });
             let Ok(one) = &mut all[at] else { continue };
             let created = one.recreate(missing);
@@ -91,11 +90,6 @@ impl LogDirectory {
             }
         }
         Ok(all.into_iter().map(|one| one?.finish()).collect())
-    }
-
-    /// Whether the directory had a log called `name` when it was opened.
-    pub(super) fn has_found(&self, name: &str) -> bool {
-        self.found.names.binary_search_by(|found| found.as_str().cmp(name)).is_ok()
     }
 }
 
@@ -119,9 +113,8 @@ impl Opening {
             None => None,
         };
         let has_state = disk.read_state()?;
-        let is_marked = disk.state().has_all_copies;
+        let mut is_marked = disk.state().has_all_copies;
         let mut found = Found {
-            is_marked,
             has_state,
             recovery_points: read_offsets(&disk, RECOVERY_POINTS)?,
             log_starts: read_offsets(&disk, LOG_STARTS)?,
@@ -136,7 +129,7 @@ impl Opening {
         let mut links = Vec::new();
         for entry in disk.run(Operation::List, "", |dir| dir.list(""))? {
             last_number = last_number.max(number_of(&entry.name).unwrap_or(0));
-            found.is_marked |= entry.name == MARKED;
+            is_marked |= entry.name == MARKED;
             has_marker |= entry.name == CLEAN_SHUTDOWN;
             has_receipts |= RECEIPT_FILES.contains(&entry.name.as_str());
             if entry.is_dir && is_log_name(&entry.name) {
@@ -154,37 +147,35 @@ impl Opening {
         disk.recovery_points.offsets.lock().clone_from(&found.recovery_points);
         disk.log_starts.offsets.lock().clone_from(&found.log_starts);
         let mut directory = LogDirectory {
-            disk,
             lock: Mutex::new(Some(lock)),
-            meta: RwLock::new(meta),
             logs: RwLock::default(),
             futures: RwLock::default(),
-            moved: RwLock::new(moved),
+            moved: MovedLogs::new(&disk, moved),
             broker_epoch: Mutex::default(),
             found,
-            inventory: Inventory::default(),
-            deletions: Mutex::new(last_number),
-            unrenamed: Mutex::default(),
-            needs_sweep: AtomicBool::default(),
-            strays: Mutex::default(),
+            inventory: Inventory::new(&disk),
+            ownership: Ownership::new(&disk, meta, is_marked, last_number),
             closed: RwLock::default(),
+            disk,
         };
-        if directory.disk.has_old_layout() && (has_receipts || directory.has_own_manifest()?) {
+        if directory.disk.has_old_layout()
+            && (has_receipts || directory.ownership.has_own_manifest(&directory.found.names)?)
+        {
             directory.disk.end_old_layout();
         }
         let clean_epoch = read_clean_shutdown(&directory.disk, has_marker)?;
         directory.found.clean_epoch = clean_epoch;
         *directory.broker_epoch.get_mut() = clean_epoch;
         let survey = directory.survey_journal()?;
-        let listed = directory.read_inventory()?;
-        let expected = directory.expected_logs(&listed, &survey.logs);
+        let listed = directory.inventory.read(&directory.found)?;
+        let expected = directory.inventory.expected_logs(&directory.moved, &listed, &survey.logs);
         Ok(Self { directory, survey, listed, expected, links })
     }
 
     /// Fails if a link stands for one of the node's logs. Other links are ignored like any other file.
     fn reject_links(&self) -> Result<(), LogError> {
         for name in &self.links {
-            if self.expected.contains_key(name) || self.directory.has_own_marker(name)? {
+            if self.expected.contains_key(name) || self.directory.ownership.has_own_marker(name)? {
                 let path = self.directory.disk.absolute(name);
                 let source = Arc::new(io::Error::other(LINKED_LOG));
                 return Err(StorageError { operation: Operation::Open, path, source }.into());
@@ -207,12 +198,12 @@ impl Opening {
                 directory = directory.location(),
                 "a log is missing; re-creating it from the journal as an incomplete replica"
             );
-            directory.suspect_lost_tail(&name, topic_id)?;
-            directory.create_log_directory(&name, &name, topic_id)?;
+            directory.inventory.suspect_lost_tail(&name, topic_id)?;
+            directory.ownership.create_log_directory(&name, &name, topic_id)?;
             let metadata = encode_partition_metadata(topic_id);
             directory.disk.replace(&format!("{name}/{PARTITION_METADATA}"), metadata.as_bytes())?;
-            directory.sync_names()?;
-            // The names stay sorted for `has_found`.
+            directory.disk.sync_names()?;
+            // The names stay sorted for `Found::has`.
             let at = directory.found.names.partition_point(|found| *found < name);
             directory.found.names.insert(at, name);
         }
@@ -241,7 +232,7 @@ impl Opening {
         found.log_starts.clone_from(&disk.log_starts.offsets.lock());
         // A log that was moved in from a crashed directory has removed the marker (`hand_over`).
         found.clean_epoch.take_if(|_| !*disk.marked_clean.lock());
-        directory.expect_logs(listed);
+        directory.inventory.expect_logs(listed, &directory.found);
         Ok(directory)
     }
 }

@@ -16,18 +16,23 @@
 //! checkpoint lists the node's logs.
 
 use std::{
+    collections::BTreeMap,
     io,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use ottla_core::base::{Offset, TopicId};
+use parking_lot::{Mutex, RwLock};
 use tracing::warn;
 
 use super::{
-    DELETED, LogDirectory,
+    DELETED, LogDirectory, NAME_MAX,
     checkpoint::{
-        LEADER_EPOCHS, MIRROR, PARTITION_METADATA, decode_partition_metadata,
-        encode_partition_metadata,
+        LEADER_EPOCHS, META_PROPERTIES, MIRROR, MetaProperties, PARTITION_METADATA,
+        decode_partition_metadata, encode_partition_metadata,
     },
     moves::{FUTURE, STRAY},
     number_of,
@@ -40,6 +45,7 @@ use crate::{
         disk::Disk,
     },
     integrity::manifest::{MANIFEST, Stamp},
+    partition::Log,
     producers::producer_owners::PRODUCER_OWNERS,
     segment::Kind,
 };
@@ -169,14 +175,30 @@ pub struct Strays {
     pub bytes: u64,
 }
 
+/// The identity of a log directory, by which it marks, sets aside and removes its logs' directories.
+#[derive(Debug)]
+pub struct Ownership {
+    disk: Arc<Disk>,
+    meta: RwLock<Option<MetaProperties>>,
+    /// Whether the node's logs had owner markers when the directory was opened. Earlier releases
+    /// wrote none.
+    is_marked: bool,
+    deletions: Mutex<u64>,
+    /// Deleted logs whose directory could not be renamed for lack of space. Held over the renames.
+    unrenamed: Mutex<BTreeMap<Arc<str>, TopicId>>,
+    /// Whether a log was deleted or set aside since the last [`Self::sweep`].
+    needs_sweep: AtomicBool,
+    strays: Mutex<Strays>,
+}
+
 impl LogDirectory {
     /// Decides whether a log that was found belongs to this node and may be loaded. A foreign log is
     /// set aside, and a directory without any log files is left alone.
     pub fn claim(&self, name: &str, known: Option<KnownTopic>) -> Result<bool, LogError> {
-        let contents = self.contents(name)?;
+        let contents = self.ownership.contents(name)?;
         // Before the first flush, a power cut can tear the metadata or drop the marker.
         let was_flushed = self.checkpointed(name).recovery_point > Offset::ZERO;
-        if let Some(topic_id) = self.marked_topic(&contents, name) {
+        if let Some(topic_id) = self.ownership.marked_topic(&contents, name) {
             if contents.topic_id.is_none() {
                 let path = format!("{name}/{PARTITION_METADATA}");
                 self.disk.replace(&path, encode_partition_metadata(topic_id).as_bytes())?;
@@ -192,29 +214,132 @@ impl LogDirectory {
             // If the name now stands for another topic, the log may be a copy from another cluster
             // that an operator put in place of the listed one.
             let is_legacy = is_listed
-                && !self.found.is_marked
+                && !self.ownership.is_marked
                 && known.is_none_or(|known| known.id == topic_id);
             if is_replica || is_legacy {
-                self.write_marker(name, name, topic_id)?;
-                if was_flushed && self.expected_topic(name) == Some(topic_id) {
+                self.ownership.write_marker(name, name, topic_id)?;
+                if was_flushed && self.inventory.expected_topic(name) == Some(topic_id) {
                     self.disk.note_rebuilt(name, "the log's owner marker was missing");
                 }
                 return Ok(true);
             }
         } else if is_listed
-            && self.expected_topic(name).is_none()
+            && self.inventory.expected_topic(name).is_none()
             && (contents.has_damaged_metadata() || contents.entries.is_empty())
         {
             // Recovery reports the damage. Setting it aside would silently empty the replica.
             return Ok(true);
         }
         if contents.entries.iter().any(is_log_entry) {
-            self.set_foreign_aside(name, &contents)?;
+            self.ownership.set_foreign_aside(name, &contents)?;
         }
         Ok(false)
     }
+}
 
-    /// Records that [`Self::claim`] has seen every log that was found.
+impl Ownership {
+    /// `last_number` is the highest one in the name of a directory that was taken out of use.
+    pub(super) fn new(
+        disk: &Arc<Disk>,
+        meta: Option<MetaProperties>,
+        is_marked: bool,
+        last_number: u64,
+    ) -> Self {
+        Self {
+            disk: Arc::clone(disk),
+            meta: RwLock::new(meta),
+            is_marked,
+            deletions: Mutex::new(last_number),
+            unrenamed: Mutex::default(),
+            needs_sweep: AtomicBool::default(),
+            strays: Mutex::default(),
+        }
+    }
+
+    /// The directory's identity. `None` if it was never used.
+    #[must_use]
+    pub fn meta(&self) -> Option<MetaProperties> {
+        *self.meta.read()
+    }
+
+    /// Stores the directory's identity.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn set_meta(&self, meta: MetaProperties) -> Result<(), LogError> {
+        let mut held = self.meta.write();
+        self.disk.write_root(META_PROPERTIES, meta.encode().into_bytes())?;
+        *held = Some(meta);
+        Ok(())
+    }
+
+    pub(super) fn write_metadata(&self, name: &str, topic_id: TopicId) -> Result<(), LogError> {
+        let metadata = format!("{name}/{PARTITION_METADATA}");
+        self.disk.run(Operation::Write, &metadata, |dir| {
+            let file = dir.open(&metadata, Open::Truncated)?;
+            let text = encode_partition_metadata(topic_id);
+            file.write_at(0, &mut [io::IoSlice::new(text.as_bytes())])
+        })
+    }
+
+    /// Whether [`Self::sweep`] has deleted logs to remove. Does no I/O.
+    pub fn needs_sweep(&self) -> bool {
+        self.needs_sweep.load(Ordering::Acquire)
+    }
+
+    /// Closes a log and renames its directory for [`Self::sweep`]. Works on a full disk.
+    pub(super) fn delete_log(&self, log: &Log) -> Result<(), LogError> {
+        let mut unrenamed = self.unrenamed.lock();
+        match self.put_away(log, DELETED) {
+            Err(error) if error.is_no_space() => {
+                // Removing the segments frees space, so that `finish_deletions` can repeat the
+                // rename.
+                unrenamed.insert(Arc::clone(&log.name), log.topic_id());
+                self.needs_sweep.store(true, Ordering::Release);
+                let segments = log.state.read().segments.clone();
+                segments.iter().try_for_each(|segment| segment.remove(&self.disk))
+            }
+            renamed => renamed,
+        }
+    }
+
+    /// Renames the directories that [`Self::delete_log`] could not, which frees their names.
+    pub(super) fn finish_deletions(&self) -> Result<(), LogError> {
+        let mut unrenamed = self.unrenamed.lock();
+        while let Some(entry) = unrenamed.first_entry() {
+            self.rename_away(entry.key(), *entry.get(), DELETED)?;
+            entry.remove();
+            self.disk.sync_names()?;
+        }
+        Ok(())
+    }
+
+    /// Closes a log and renames its directory. The new name is durable only after
+    /// [`Disk::sync_names`].
+    pub(super) fn put_away(&self, log: &Log, suffix: &str) -> Result<(), LogError> {
+        // Other threads open the log's files by name, and those names are about to be free.
+        let halted = log.halt();
+        halted.discard();
+        self.rename_away(&log.name, log.topic_id(), suffix).map(drop)
+    }
+
+    /// Gives a directory a unique name that ends in `suffix`, and returns that name.
+    fn rename_away(&self, name: &str, topic_id: TopicId, suffix: &str) -> Result<String, LogError> {
+        let number = {
+            let mut deletions = self.deletions.lock();
+            *deletions += 1;
+            *deletions
+        };
+        // The ID distinguishes it from a later log of that name, and the number from its other
+        // deletions. A long name is truncated.
+        let end = format!(".{}{number}{suffix}", topic_id.0.simple());
+        let to = format!("{}{end}", name.get(..NAME_MAX - end.len()).unwrap_or(name));
+        self.disk.run(Operation::Rename, name, |dir| dir.rename(name, &to))?;
+        self.needs_sweep.fetch_or(suffix == DELETED || suffix == STRAY, Ordering::AcqRel);
+        Ok(to)
+    }
+
+    /// Records that [`LogDirectory::claim`] has seen every log that was found.
     pub fn finish_claims(&self) -> Result<(), LogError> {
         self.disk.run(Operation::Create, MARKED, |dir| dir.open(MARKED, Open::OrCreate).map(drop))
     }
@@ -270,7 +395,7 @@ impl LogDirectory {
             return self.set_foreign_aside(path, &contents);
         }
         self.rename_away(path, TopicId::NONE, DELETED)?;
-        self.sync_names()
+        self.disk.sync_names()
     }
 
     /// Removes the files of deleted logs, including logs deleted before a restart, and returns the
@@ -360,7 +485,7 @@ impl LogDirectory {
             "set aside a directory that this node did not create; its files are unchanged and \
              not served. To import records, produce them to a topic"
         );
-        self.sync_names()
+        self.disk.sync_names()
     }
 
     /// Whether the directory `name` still holds the log of `topic_id` that this node wrote. An operator
@@ -379,10 +504,10 @@ impl LogDirectory {
     }
 
     /// Whether one of this node's logs has a manifest. A foreign log's proves nothing about the node.
-    pub(super) fn has_own_manifest(&self) -> Result<bool, LogError> {
+    pub(super) fn has_own_manifest(&self, names: &[String]) -> Result<bool, LogError> {
         let is_manifest =
             |entry: &Entry| entry.name == MANIFEST || Stamp::parse(&entry.name).is_some();
-        for name in &self.found.names {
+        for name in names {
             if list_log_files(&self.disk, name)?.iter().any(is_manifest)
                 && self.has_own_marker(name)?
             {
@@ -396,7 +521,7 @@ impl LogDirectory {
         // Kafka names a future after a random ID, and Ottla after the topic ID.
         let is_own_name = path == name
             || contents.topic_id.is_some_and(|topic_id| path == future_name(name, topic_id));
-        let is_legacy = !self.found.is_marked && contents.is_unmarked() && is_own_name;
+        let is_legacy = !self.is_marked && contents.is_unmarked() && is_own_name;
         contents.entries.is_empty() || is_legacy || self.marked_topic(contents, name).is_some()
     }
 

@@ -29,14 +29,14 @@ impl<'a> Relocations<'a> {
     pub(super) fn find(directories: &[(&'a LogDirectory, &'a Expected)]) -> Self {
         let mut relocations = Self::default();
         for &(from, expected) in directories {
-            for (name, topic_id) in expected.iter().filter(|(name, _)| !from.has_found(name)) {
+            for (name, topic_id) in expected.iter().filter(|(name, _)| !from.found.has(name)) {
                 // An error takes that directory offline, which logs it.
                 let new_home = directories.iter().find(|(to, own)| {
-                    to.has_found(name)
+                    to.found.has(name)
                         && !own.contains_key(name)
                         && !to.moved.read().contains_key(name)
-                        && to.owner() == from.owner()
-                        && to.is_same_log(name, *topic_id).unwrap_or(false)
+                        && to.ownership.owner() == from.ownership.owner()
+                        && to.ownership.is_same_log(name, *topic_id).unwrap_or(false)
                 });
                 relocations.0.extend(new_home.map(|(to, _)| (name.as_str(), [from, *to])));
             }
@@ -103,7 +103,7 @@ impl<'a> Relocations<'a> {
     pub(super) fn suspect_departed(&self, from: &LogDirectory) {
         for (name, to) in self.departed(from) {
             // A failure takes that directory offline too, which logs it.
-            drop(to.suspect_lost_tail(name, TopicId::NONE));
+            drop(to.inventory.suspect_lost_tail(name, TopicId::NONE));
         }
     }
 

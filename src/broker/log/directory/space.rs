@@ -97,7 +97,7 @@ pub(crate) fn failed_sync(error: io::Error) -> io::Error {
 
 /// The volume of one log directory.
 #[derive(Debug)]
-pub(crate) struct Volume {
+pub struct Volume {
     dir: Arc<dyn Dir>,
     /// Never held over I/O.
     pub(crate) reserve: Mutex<Reserve>,
@@ -146,8 +146,9 @@ impl Volume {
         ballast::release(&*self.dir)
     }
 
-    /// If the volume does not report its space, the writes find out.
-    pub(crate) fn measure(&self) -> Option<Capacity> {
+    /// Updates the free space that admissions count on. If the volume does not report it, the writes
+    /// find out. Blocks.
+    pub fn measure(&self) -> Option<Capacity> {
         let started_at = self.reserve.lock().admitted_bytes();
         let capacity = self.dir.capacity().ok()?;
         self.reserve.lock().handle_measured(capacity, started_at);
@@ -233,6 +234,48 @@ impl Volume {
             _ => {}
         }
     }
+
+    /// Whether its directory rejects produce requests. Does no I/O.
+    pub fn is_full(&self) -> bool {
+        self.reserve.lock().shortage().is_some()
+    }
+
+    /// Whether its directory is close to rejecting produce requests. Does no I/O.
+    pub fn is_nearly_full(&self) -> bool {
+        self.reserve.lock().is_nearly_full()
+    }
+
+    /// The bytes per second that offset commits may write to it. Does no I/O.
+    pub fn commit_rate(&self) -> u64 {
+        self.reserve.lock().commit_rate()
+    }
+
+    /// The free space that producers cannot use. Does no I/O.
+    pub fn reserve_bytes(&self) -> u64 {
+        self.reserve.lock().bytes()
+    }
+
+    /// Why the directory rejects produce requests, if it does. Does no I/O.
+    pub fn shortage(&self) -> Option<Shortage> {
+        self.reserve.lock().shortage()
+    }
+
+    /// The size of the volume and an estimate of the free bytes, if they are known. Does no I/O.
+    pub fn total_and_free_bytes(&self) -> Option<(u64, u64)> {
+        let reserve = self.reserve.lock();
+        Some((reserve.total_bytes(), reserve.free_bytes())).filter(|(total, _)| *total > 0)
+    }
+
+    /// Whether its directory rejects produce requests, or is close to that. Does no I/O.
+    pub fn lacks_space(&self) -> bool {
+        let reserve = self.reserve.lock();
+        reserve.shortage().is_some() || reserve.is_nearly_full()
+    }
+
+    /// Sets the bytes per second by which the directory's tiered logs grow, or `None` without any.
+    pub fn set_tiered_rate(&self, rate: Option<u64>) {
+        self.reserve.lock().tiered_rate = rate;
+    }
 }
 
 impl Disk {
@@ -281,24 +324,9 @@ impl Disk {
 }
 
 impl Log {
-    /// Whether its directory rejects produce requests. Does no I/O.
-    pub fn is_volume_full(&self) -> bool {
-        self.disk.volume.reserve.lock().shortage().is_some()
-    }
-
-    /// Whether its directory is close to rejecting produce requests. Does no I/O.
-    pub fn is_volume_nearly_full(&self) -> bool {
-        self.disk.volume.reserve.lock().is_nearly_full()
-    }
-
     /// The free space of its directory. Blocks.
     pub fn usable_bytes(&self) -> Result<u64, LogError> {
         Ok(self.disk.space_limit()?.usable_bytes)
-    }
-
-    /// The bytes per second that offset commits may write to its directory. Does no I/O.
-    pub fn commit_rate(&self) -> u64 {
-        self.disk.volume.reserve.lock().commit_rate()
     }
 
     /// Counts an append against the directory's free space, or rejects it. Blocks.
@@ -317,38 +345,6 @@ impl LogDirectory {
         {
             self.disk.volume.poll();
         }
-    }
-
-    /// Makes [`Self::admit`] work before the first [`Self::poll_space`]. Blocks.
-    pub fn measure_space(&self) {
-        self.disk.volume.measure();
-    }
-
-    /// The free space that producers cannot use. Does no I/O.
-    pub fn reserve_bytes(&self) -> u64 {
-        self.disk.volume.reserve.lock().bytes()
-    }
-
-    /// Why the directory rejects produce requests, if it does. Does no I/O.
-    pub fn shortage(&self) -> Option<Shortage> {
-        self.disk.volume.reserve.lock().shortage()
-    }
-
-    /// The size of its volume and an estimate of the free bytes, if they are known. Does no I/O.
-    pub fn volume_bytes(&self) -> Option<(u64, u64)> {
-        let reserve = self.disk.volume.reserve.lock();
-        Some((reserve.total_bytes(), reserve.free_bytes())).filter(|(total, _)| *total > 0)
-    }
-
-    /// Whether it rejects produce requests, or is close to that. Does no I/O.
-    pub fn lacks_space(&self) -> bool {
-        let reserve = self.disk.volume.reserve.lock();
-        reserve.shortage().is_some() || reserve.is_nearly_full()
-    }
-
-    /// Sets the bytes per second by which its tiered logs grow, or `None` if it has none.
-    pub fn set_tiered_rate(&self, rate: Option<u64>) {
-        self.disk.volume.reserve.lock().tiered_rate = rate;
     }
 
     /// The time until it rejects produce requests if nothing is evicted from now on. Does no I/O.

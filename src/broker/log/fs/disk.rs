@@ -25,8 +25,8 @@ use super::{
 };
 use crate::{
     checkpoint::{
-        CLEAN_SHUTDOWN, CLEANER, HIGH_WATERMARKS, LOG_STARTS, Offsets, RECOVERY_POINTS,
-        encode_offsets,
+        CLEAN_SHUTDOWN, CLEANER, HIGH_WATERMARKS, LOG_STARTS, Offsets, PARTITION_METADATA,
+        RECOVERY_POINTS, encode_offsets,
     },
     directory::{
         directory_state::StateFile,
@@ -456,6 +456,29 @@ impl Disk {
 
     pub(crate) fn open_handles(&self) -> usize {
         self.handles.len()
+    }
+
+    /// Keeps a log's later records from `end` on from counting as flushed, compacted or committed.
+    pub(crate) fn lower_checkpoints(&self, log: &str, end: Offset) -> Result<(), LogError> {
+        let checkpoints = [&self.recovery_points, &self.cleaner_points, &self.high_watermarks];
+        checkpoints.iter().try_for_each(|checkpoint| self.lower(checkpoint, log, end))
+    }
+
+    /// Syncs `partition.metadata` and the names of a log and its files.
+    pub(crate) fn sync_log_entries(&self, name: &str) -> Result<(), LogError> {
+        let metadata = format!("{name}/{PARTITION_METADATA}");
+        self.run_optional(Operation::Sync, &metadata, |dir| {
+            dir.open(&metadata, Open::Existing)?.sync_data()
+        })?;
+        self.run(Operation::Sync, name, |dir| {
+            dir.sync_dir(name)?;
+            dir.sync_dir("")
+        })
+    }
+
+    /// Makes the names of the logs' directories survive a power cut.
+    pub(crate) fn sync_names(&self) -> Result<(), LogError> {
+        self.run(Operation::Sync, "", |dir| dir.sync_dir(""))
     }
 }
 

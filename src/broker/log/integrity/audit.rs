@@ -13,14 +13,13 @@ use super::{
     verify::VerifiedScan,
 };
 use crate::{
-    error::{LogError, Operation},
-    fs::dir::{read_all, read_exact_at},
+    error::LogError,
+    fs::dir::read_exact_at,
     partition::Log,
     producers::Producers,
     segment::{
         Kind, Segment,
         index::{IndexEntry, OffsetEntry, TimeEntry},
-        path,
         txn_index::{self, Trust, TxnIndex},
     },
 };
@@ -74,12 +73,12 @@ impl Audit {
         }
         // After the files, so that it includes the batches of all their entries.
         let scan = open()?;
-        log.check_unchanged(segment, version)?;
-        let snapshot = (!segment.has_verified_aborts()).then(|| log.snapshot_at(segment.base));
+        log.verifier().check_unchanged(segment, version)?;
+        let snapshot = (!segment.has_verified_aborts()).then(|| log.snapshots.read(segment.base));
         let empty = Segment::empty(&log.disk, &log.name, segment.base);
         Ok(Self {
             scan,
-            indexes: IndexCheck::new(empty, Log::limits(&log.config()), files),
+            indexes: IndexCheck::new(empty, log.config().index_limits(), files),
             knows_open_transactions: matches!(snapshot, Some(Some(_))),
             aborts: snapshot.map(|snapshot| match snapshot {
                 Some(producers) => AbortReplay::from_snapshot(producers, segment.base),
@@ -107,7 +106,7 @@ impl Audit {
             && self.indexes.needs_offset_index()
             && segment.state.lock().offsets.len() == 0;
         let is_max_wrong = expected.max_timestamp != self.indexes.rebuilt.max_timestamp()
-            || log.has_short_time_index(&segment);
+            || log.verifier().has_short_time_index(&segment);
         let wrong = self.indexes.wrong_index().or(lacks_index.then_some(Kind::Index));
         if let Some(kind) = wrong.or(is_max_wrong.then_some(Kind::TimeIndex)) {
             segment.reject_derived(kind, expected.version);
@@ -131,14 +130,14 @@ impl Audit {
         }
         install_indexes(log, &segment, self.indexes.rebuilt)?;
         drop(writer);
-        log.note_summaries_changed();
+        log.manifest.mark_stale();
         if !needs_earlier_segments {
             return Ok(());
         }
         // Without a snapshot, the open transactions come from the earlier segments. This recurses
         // only once, because they are then known.
         let again = Self::begin(log, &segment, || VerifiedScan::open(log, &segment))?;
-        let aborts = Some(AbortReplay::after(log.replay_transactions_before(segment.base)?));
+        let aborts = Some(AbortReplay::before(log, segment.base)?);
         Self { aborts, knows_open_transactions: true, ..again }.finish(log)
     }
 
@@ -208,40 +207,24 @@ impl Log {
             result => result,
         }
     }
+}
 
-    /// Whether the time index of a closed segment does not end with its largest timestamp.
-    pub(crate) fn has_short_time_index(&self, segment: &Segment) -> bool {
-        let is_closed = segment.base < self.state.read().active().base;
-        let state = segment.state.lock();
-        let last_ms = state.times.last().map(|entry| entry.timestamp_ms);
-        is_closed && last_ms != state.max_timestamp.map(|(max_ms, _)| max_ms)
-    }
-
-    /// The producers at a segment's base offset, if their snapshot is intact.
-    pub(crate) fn snapshot_at(&self, base: Offset) -> Option<Producers> {
-        if base == Offset::ZERO {
-            return Some(Producers::default());
-        }
-        let file = path(&self.name, base, ".snapshot");
-        let read = self.disk.run(Operation::Read, &file, |dir| Ok(read_all(dir, &file)));
-        Producers::decode(&read.ok()?.ok()?).ok()
-    }
-
+impl AbortReplay {
     /// The open transactions at `base`, from the last snapshot before it or from the log's start.
-    fn replay_transactions_before(&self, base: Offset) -> Result<Producers, LogError> {
-        let mut earlier = self.state.read().segments.clone();
+    fn before(log: &Log, base: Offset) -> Result<Self, LogError> {
+        let mut earlier = log.state.read().segments.clone();
         earlier.retain(|segment| segment.base < base);
-        let snapshot = |at: usize| Some((at, self.snapshot_at(earlier[at].base)?));
+        let snapshot = |at: usize| Some((at, log.snapshots.read(earlier[at].base)?));
         let (first, mut producers) =
             (0..earlier.len()).rev().find_map(snapshot).unwrap_or_default();
         for segment in &earlier[first..] {
-            let mut scan = VerifiedScan::open(self, segment)?;
-            let mut replay = AbortReplay::after(producers);
-            while let Some((found, batch)) = scan.next_batch(self)? {
+            let mut scan = VerifiedScan::open(log, segment)?;
+            let mut replay = Self::after(producers);
+            while let Some((found, batch)) = scan.next_batch(log)? {
                 replay.push(&found.header, batch);
             }
             producers = replay.producers;
         }
-        Ok(producers)
+        Ok(Self::after(producers))
     }
 }

@@ -2,14 +2,17 @@
 
 use std::{ops::Range, sync::Arc};
 
-use ottla_core::base::{LeaderEpoch, Offset};
+use ottla_core::base::Offset;
 
 use crate::{
     error::{LogError, Operation},
     fs::disk::Disk,
     partition::{Log, State},
     segment::{Kind, Segment},
-    write::journal::{Bug, is_planted},
+    write::{
+        flush::Flusher,
+        journal::{Bug, is_planted},
+    },
 };
 
 /// The offsets of a segment that cannot be read completely.
@@ -52,42 +55,6 @@ impl State {
 }
 
 impl Log {
-    /// The damaged ranges, oldest first. Does no I/O.
-    #[must_use]
-    pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
-        let state = self.state.read();
-        let ranges = state.spans().filter_map(|(segment, end)| {
-            let cause = segment.damage()?.cause.clone();
-            Some(DamagedRange { offsets: segment.base.max(state.log_start_offset)..end, cause })
-        });
-        ranges.filter(|range| !range.offsets.is_empty()).collect()
-    }
-
-    /// Whether the log has a damaged range. Does no I/O, but visits every segment.
-    #[must_use]
-    pub fn is_damaged(&self) -> bool {
-        !self.damaged_ranges().is_empty()
-    }
-
-    /// The error for a read of `offset`, if that is in a damaged range.
-    pub(crate) fn damage_at(&self, offset: Offset) -> Option<LogError> {
-        let state = self.state.read();
-        let error = state.segments[state.segment_at(offset)].check_intact().err();
-        error.filter(|_| (state.local_start()..state.log_end_offset).contains(&offset))
-    }
-
-    /// Fails with the error of the oldest damaged range.
-    pub(crate) fn check_undamaged(&self) -> Result<(), LogError> {
-        let ranges = self.damaged_ranges();
-        ranges.iter().find_map(|range| self.damage_at(range.offsets.start)).map_or(Ok(()), Err)
-    }
-
-    /// The leader epoch of the record at `offset`. It is known in damaged ranges too.
-    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        let state = self.state.read();
-        state.epochs.of(offset).filter(|_| offset < state.log_end_offset)
-    }
-
     /// Stays set across restarts, until [`Self::clear_lost_tail`].
     #[must_use]
     pub fn lost_tail(&self) -> Option<LostTail> {
@@ -99,7 +66,7 @@ impl Log {
     /// # Errors
     /// If the disk fails or the log is closed.
     pub fn mark_lost_tail(&self, lost: LostTail) -> Result<(), LogError> {
-        self.change_lost_tail(|earlier| Some(lost.merge(earlier)))
+        self.flusher().change_lost_tail(|earlier| Some(lost.merge(earlier)))
     }
 
     /// Durably records that the replica is complete again, after flushing the log. Blocks.
@@ -111,14 +78,15 @@ impl Log {
             // Otherwise a power cut could lose the copied records after the evidence is gone.
             self.flush()?;
         }
-        self.change_lost_tail(|_| None)
+        self.flusher().change_lost_tail(|_| None)
     }
+}
 
+impl Flusher<'_> {
     fn change_lost_tail(
         &self,
         change: impl FnOnce(Option<LostTail>) -> Option<LostTail>,
     ) -> Result<(), LogError> {
-        let _flusher = self.flusher();
         self.check_open()?;
         let lost_tail = change(self.lost_tail());
         // Entered before the state changes, so that a full disk cannot leave it unrecorded.

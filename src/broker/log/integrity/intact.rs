@@ -13,7 +13,8 @@ use super::{
 };
 use crate::{
     error::LogError,
-    partition::{FileSlice, Log},
+    fs::disk::Disk,
+    partition::FileSlice,
     segment::{
         Kind, Segment,
         lookup::{Located, ReadLimits},
@@ -32,23 +33,23 @@ pub(crate) struct Mark {
     pub(crate) digest: Digest,
 }
 
-impl Log {
+impl Segment {
     /// The batches from `from` on that fit `limits`, and the first of them. Fails with `damage` if
     /// `from` is not in an intact part.
     pub(crate) fn read_intact(
-        &self,
-        segment: &Arc<Segment>,
+        self: &Arc<Self>,
+        disk: &Arc<Disk>,
         from: Offset,
         limits: ReadLimits,
         damage: LogError,
     ) -> Result<Option<(FileSlice, Located, Verified)>, LogError> {
-        let parts = segment.state.lock().intact_parts.clone();
+        let parts = self.state.lock().intact_parts.clone();
         let marks = parts.iter().find_map(|marks| {
             let after = marks.partition_point(|mark| mark.offset <= from);
             marks.get(after.checked_sub(1)?..).filter(|rest| rest.len() > 1)
         });
         let Some(marks) = marks else { return Err(damage) };
-        let file = segment.file(&self.disk, Kind::Log)?;
+        let file = self.file(disk, Kind::Log)?;
         let mut scan =
             Scan::new(Arc::clone(&file), marks[0].position, marks[marks.len() - 1].position);
         let mut digest = marks[0].digest;
@@ -60,7 +61,7 @@ impl Log {
         // even beyond the batches that it returns.
         for mark in &marks[1..] {
             while scan.position() < mark.position {
-                let found = scan.next_checked().map_err(|e| segment.scan_failed(&self.disk, e))?;
+                let found = scan.next_checked().map_err(|e| self.scan_failed(disk, e))?;
                 let Some(found) = found else { break };
                 digest += batch_hash(found.position, &found.header);
                 let end = found.header.next_offset();
@@ -91,8 +92,8 @@ impl Log {
             position,
             len_bytes,
             is_cut: verified.end < limits.upper_bound,
-            disk: Arc::clone(&self.disk),
-            segment: Arc::clone(segment),
+            disk: Arc::clone(disk),
+            segment: Arc::clone(self),
         };
         let batch = BatchPosition::new(&header, position as u32);
         Ok(Some((slice, Located { batch, has_records: header.count > 0 }, verified)))

@@ -34,7 +34,6 @@ use crate::{
         std_dir::StdDir,
     },
     mirror::MirrorEpochs,
-    partition::Log,
     producers::Producers,
     segment::{
         Kind, Segment,
@@ -248,7 +247,7 @@ impl Inspector {
         let mut scan = Scan::new(Arc::clone(&file), 0, len_bytes);
         let stored = [Kind::Index, Kind::TimeIndex].map(|kind| self.read(&segment.path(kind)));
         let sequence = Sequence::new(segment.base, 0);
-        let indexes = IndexCheck::new(segment, Log::limits(&LogConfig::default()), stored);
+        let indexes = IndexCheck::new(segment, LogConfig::default().index_limits(), stored);
         let mut walked = Walked { sequence, indexes, aborts };
         let failure = loop {
             let (found, batch) = match scan.next_batch() {

@@ -11,9 +11,8 @@ use bytes::Bytes;
 use ottla_core::base::Offset;
 use parking_lot::Mutex;
 
-use super::suspect::SuspectFile;
+use super::{patch::survey::Survey, suspect::SuspectFile};
 use crate::{
-    epochs::EpochStart,
     error::LogError,
     partition::Log,
     segment::{
@@ -48,21 +47,13 @@ pub struct RepairSource<'a> {
     pub now_ms: i64,
 }
 
-impl Log {
-    /// The leader epochs and the log end offset at one moment.
-    pub fn epochs_and_end(&self) -> (Vec<EpochStart>, Offset) {
-        let state = self.state.read();
-        (state.epochs.all().to_vec(), state.log_end_offset)
-    }
-}
-
 impl RepairSource<'_> {
     /// The evicted offsets, and what cannot be read of the segments that overlap `range`.
     pub fn missing(&self, range: &Range<Offset>) -> Result<Vec<Range<Offset>>, LogError> {
         let spans = self.spans(range)?;
         let damaged = spans.iter().filter(|(segment, _)| segment.damage().is_some());
         // After the spans, so that an eviction in between leaves no offset unaccounted for.
-        let mut missing: Vec<Range<Offset>> = self.log.evicted_offsets().into_iter().collect();
+        let mut missing: Vec<Range<Offset>> = self.log.evicted().offsets().into_iter().collect();
         for (segment, end) in damaged {
             let mut from = segment.base;
             for (offsets, _) in &self.survey(segment, *end)?.parts {
@@ -144,7 +135,7 @@ impl RepairSource<'_> {
             return Ok(Arc::clone(surveyed));
         }
         // This reads the whole file, so the lock that all logs share is not held.
-        let parts = self.log.survey(segment, end)?.intact_parts.into_iter().map(|marks| {
+        let parts = Survey::read(self.log, segment, end)?.intact_parts.into_iter().map(|marks| {
             let (first, last) = (marks[0], marks[marks.len() - 1]);
             (first.offset..last.offset, first.position..last.position)
         });

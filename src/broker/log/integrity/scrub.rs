@@ -159,7 +159,7 @@ impl Scrub {
         if from >= until.min(state.log_end_offset) || state.closed {
             drop(state);
             self.next_log();
-            return log.scrub_files();
+            return log.lock_files().scrub();
         }
         let at = state.segment_at(from);
         let segment = Arc::clone(&state.segments[at]);
@@ -189,13 +189,13 @@ impl Scrub {
 }
 
 fn open(log: &Log, segment: &Arc<Segment>, from: Option<Offset>) -> Result<VerifiedScan, LogError> {
-    let expected = log.expected(segment);
+    let expected = log.verifier().expected(segment);
     let located = from.map(|offset| segment.locate(&log.disk, offset));
     // If the lookup fails, the walk from the start finds the cause.
     let position = located.and_then(Result::ok).flatten().map_or(0, |found| found.position);
     let file = segment.open_uncached(&log.disk, Kind::Log)?;
     // Before the open's result: the file of a segment that was removed meanwhile is not damaged.
-    log.check_unchanged(segment, expected.version)?;
+    log.verifier().check_unchanged(segment, expected.version)?;
     let file = file.map_err(|error| segment.unreadable(&log.disk, error))?;
     Ok(VerifiedScan::new(segment, expected, file, position))
 }

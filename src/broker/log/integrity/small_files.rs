@@ -1,6 +1,6 @@
 //! Verifies and rewrites the small files of a log, whose formats are Kafka's and mostly lack checksums.
 
-use std::{io, sync::atomic::Ordering};
+use std::io;
 
 use ottla_core::base::TopicId;
 
@@ -15,9 +15,9 @@ use crate::{
     error::{Damage, LogError, Operation},
     fs::{dir::read_all, disk::Disk},
     mirror::MirrorEpochs,
-    partition::Log,
-    producers::Producers,
+    producers::{Producers, replay::Replay},
     segment::path,
+    write::locks::LockedFiles,
 };
 
 /// The state of a small file.
@@ -66,10 +66,9 @@ impl<T> Stored<T> {
     }
 }
 
-impl Log {
+impl LockedFiles<'_> {
     /// Compares the log's small files with its state, and rewrites those that are wrong. Blocks.
-    pub(crate) fn scrub_files(&self) -> Result<(), LogError> {
-        let _files = self.lock_files();
+    pub(crate) fn scrub(&self) -> Result<(), LogError> {
         self.check_open()?;
         self.scrub_snapshots()?;
         let topic_id = self.topic_id();
@@ -81,14 +80,14 @@ impl Log {
         if mirror != MirrorEpochs::NONE {
             self.scrub_file(MIRROR, MirrorEpochs::decode, &mirror, &mirror.encode())?;
         }
-        let _flusher = self.flusher();
-        let epochs = self.epochs_with_records();
-        let is_due = self.has_new_epochs() || self.epochs_dirty.load(Ordering::Acquire);
+        let flusher = self.flusher();
+        let epochs = self.epochs().with_records();
+        let is_due = self.epochs().needs_checkpoint() || self.epoch_checkpoint.is_dirty();
         // While a write of the file is pending, a difference is not damage.
         if !is_due && epochs.latest().is_some() {
             self.scrub_file(LEADER_EPOCHS, Epochs::decode, &epochs, &epochs.encode())?;
         }
-        self.scrub_manifest(&list_log_files(&self.disk, &self.name)?)
+        flusher.scrub_manifest(&list_log_files(&self.disk, &self.name)?)
     }
 
     fn scrub_file<T: PartialEq>(
@@ -114,7 +113,7 @@ impl Log {
             let path = path(&self.name, base, ".snapshot");
             let stored = Stored::read(&self.disk, &path, Producers::decode)?;
             if let Stored::Damaged(_) = stored {
-                let mut replay = self.replay(self.snapshots()?);
+                let mut replay = Replay::new(self, self.snapshots.list()?);
                 replay.advance_to(base)?;
                 if replay.producers.is_known() {
                     stored.rewrite(&self.disk, &path, replay.producers.encode(), true)?;

@@ -4,14 +4,19 @@
 //! batches and the log's leader epochs confirm both. If they cannot, because the segment has gaps or
 //! they disagree, the segment's digest decides. See src/broker/log/integrity/verification.md.
 
-use std::{ops::Range, sync::Arc};
+use std::{cmp::Reverse, ops::Range, sync::Arc};
 
-use ottla_core::base::{DamageBug, LeaderEpoch, Offset};
+use ottla_core::{
+    base::{DamageBug, LeaderEpoch, Offset},
+    protocol::batch::Header,
+};
 
 use super::summary::{Digest, batch_hash};
 use crate::{
+    epochs::LeaderEpochs,
     error::{Damage, LogError},
     fs::{dir::File, disk::Disk},
+    invariants::StateLock,
     partition::Log,
     segment::{
         Kind, Segment,
@@ -102,14 +107,28 @@ pub(crate) struct Expected {
     has_gaps: bool,
 }
 
-/// What [`Log::verify`] learned about the batches.
+/// What [`Verifier::verify`] learned about the batches.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Verified {
     pub(crate) end: Offset,
     pub(crate) has_transactions: bool,
 }
 
+/// Reads the batches of a segment, and compares them with the log's state.
+pub(crate) struct Verifier<'a> {
+    state: &'a StateLock,
+    epochs: LeaderEpochs<'a>,
+    disk: &'a Disk,
+    name: &'a Arc<str>,
+}
+
 impl Log {
+    pub(crate) fn verifier(&self) -> Verifier<'_> {
+        Verifier { state: &self.state, epochs: self.epochs(), disk: &self.disk, name: &self.name }
+    }
+}
+
+impl Verifier<'_> {
     /// Verifies the whole batches in `bytes`. The caller marks damage, because only it can tell
     /// whether the log was truncated after it located them.
     pub(crate) fn verify(
@@ -119,8 +138,8 @@ impl Log {
     ) -> Result<Verified, LogError> {
         segment.check_intact()?;
         let expected = self.expected(segment);
-        let failed = |failure| segment.scan_failed(&self.disk, failure);
-        let file = segment.file(&self.disk, Kind::Log)?;
+        let failed = |failure| segment.scan_failed(self.disk, failure);
+        let file = segment.file(self.disk, Kind::Log)?;
         // The scan extends beyond `bytes`, because `confirm_sequence` needs the next header.
         let mut scan = Scan::new(file, bytes.start.into(), expected.size_bytes.into());
         scan.limit_read_ahead(bytes.end.into());
@@ -149,7 +168,7 @@ impl Log {
         mut scan: Scan,
         bytes: Range<u32>,
     ) -> Result<(), LogError> {
-        let failed = |failure| segment.scan_failed(&self.disk, failure);
+        let failed = |failure| segment.scan_failed(self.disk, failure);
         // Only what follows the last batch can confirm its base offset.
         let followed = match scan.next() {
             Some(next) => next.and_then(|next| sequence.push(&next)),
@@ -164,19 +183,11 @@ impl Log {
         } else if expected.has_gaps
             || sequence.has_gap
             || epochs.is_err()
-            || !segment.is_identified(&self.disk)
+            || !segment.is_identified(self.disk)
         {
-            segment.check_digest(&self.disk, bytes)?;
+            segment.check_digest(self.disk, bytes)?;
         }
         Ok(())
-    }
-
-    /// A walk over all batches of a segment, for compaction. Also verifies the transaction index.
-    pub(crate) fn verified_scan(&self, segment: &Arc<Segment>) -> Result<VerifiedScan, LogError> {
-        if segment.aborted(&self.disk).is_err() {
-            self.rebuild_derived(segment)?;
-        }
-        VerifiedScan::open(self, segment)
     }
 
     pub(crate) fn expected(&self, segment: &Segment) -> Expected {
@@ -195,7 +206,7 @@ impl Log {
     }
 
     fn check_epochs(&self, sequence: &Sequence) -> Result<(), ScanFailure> {
-        sequence.check_epochs(|offset| self.epoch_at(offset))
+        sequence.check_epochs(|offset| self.epochs.at(offset))
     }
 
     /// Fails with `Closed` if the segment has left the log, or has changed since `version`.
@@ -210,7 +221,84 @@ impl Log {
         if is_held && version.is_some() && version == segment.version() {
             return Ok(());
         }
-        Err(LogError::Closed(Arc::clone(&self.name)))
+        Err(LogError::Closed(Arc::clone(self.name)))
+    }
+
+    /// Whether the time index of a closed segment does not end with its largest timestamp.
+    pub(crate) fn has_short_time_index(&self, segment: &Segment) -> bool {
+        let is_closed = segment.base < self.state.read().active().base;
+        let state = segment.state.lock();
+        let last_ms = state.times.last().map(|entry| entry.timestamp_ms);
+        is_closed && last_ms != state.max_timestamp.map(|(max_ms, _)| max_ms)
+    }
+
+    /// The segment's first batch from `from` on that has a timestamp of at least `timestamp_ms`.
+    pub(crate) fn find_timestamp(
+        &self,
+        segment: &Segment,
+        timestamp_ms: i64,
+        from: Offset,
+    ) -> Result<Option<Found>, LogError> {
+        segment.check_intact()?;
+        let from = from.max(segment.offset_before(self.disk, timestamp_ms)?);
+        self.find_verified(segment, from, |header| header.max_timestamp_ms >= timestamp_ms)
+    }
+
+    /// The first matching batch from `from` on. Verifies it and the batches that it passes.
+    pub(crate) fn find_verified(
+        &self,
+        segment: &Segment,
+        from: Offset,
+        matches: impl Fn(&Header) -> bool,
+    ) -> Result<Option<Found>, LogError> {
+        let scan = segment.seek_offset(self.disk, from)?;
+        let start = scan.position() as u32;
+        let matches = |batch: &Found| batch.header.last_offset() >= from && matches(&batch.header);
+        let found = segment.find(self.disk, scan, matches)?;
+        self.verify(segment, start..found.map_or_else(|| segment.size_bytes(), |it| it.end()))?;
+        Ok(found)
+    }
+
+    /// The timestamp and base offset of the first batch with the largest timestamp, among the
+    /// segment's non-empty batches that start in `range`. `max_ms` is the segment's maximum.
+    pub(crate) fn newest_in(
+        &self,
+        segment: &Segment,
+        max_ms: i64,
+        range: &Range<Offset>,
+    ) -> Result<Option<(i64, Reverse<Offset>)>, LogError> {
+        let rank = |found: &Found| {
+            let Header { count, base_offset, max_timestamp_ms, .. } = found.header;
+            let counts = count > 0 && range.contains(&base_offset);
+            counts.then_some((max_timestamp_ms, Reverse(base_offset)))
+        };
+        if let Some(newest) =
+            self.find_timestamp(segment, max_ms, segment.base)?.as_ref().and_then(rank)
+        {
+            return Ok(Some(newest));
+        }
+        // The segment's newest batch is deleted, emptied or not committed yet.
+        let Some(first) = self.find_verified(segment, range.start, |_| true)? else {
+            return Ok(None);
+        };
+        let mut position = first.position;
+        // With rising timestamps, the last batch in range lets the time index skip nearly all others.
+        let last = self.find_verified(segment, range.end.plus(-1), |_| true)?;
+        if let Some((at_least_ms, _)) = last.as_ref().and_then(rank)
+            && let Some(found) = self.find_timestamp(segment, at_least_ms, segment.base)?
+        {
+            position = position.max(found.position);
+        }
+        self.verify(segment, position as u32..last.map_or(segment.size_bytes(), |it| it.end()))?;
+        let mut newest = None;
+        for found in segment.scan(self.disk, position as u32)? {
+            let found = found.map_err(|e| segment.scan_failed(self.disk, e))?;
+            if found.header.base_offset >= range.end {
+                break;
+            }
+            newest = newest.max(rank(&found));
+        }
+        Ok(newest)
     }
 }
 
@@ -287,9 +375,17 @@ pub(crate) struct VerifiedScan {
 }
 
 impl VerifiedScan {
+    /// A walk over all batches of a segment, for compaction. Also verifies the transaction index.
+    pub(crate) fn open_with_aborts(log: &Log, segment: &Arc<Segment>) -> Result<Self, LogError> {
+        if segment.aborted(&log.disk).is_err() {
+            log.rebuild_derived(segment)?;
+        }
+        Self::open(log, segment)
+    }
+
     pub(crate) fn open(log: &Log, segment: &Arc<Segment>) -> Result<Self, LogError> {
         segment.check_intact()?;
-        let expected = log.expected(segment);
+        let expected = log.verifier().expected(segment);
         Ok(Self::new(segment, expected, segment.file(&log.disk, Kind::Log)?, 0))
     }
 
@@ -310,9 +406,9 @@ impl VerifiedScan {
 
     /// Includes the batches that were appended since the walk started.
     pub(crate) fn extend(&mut self, log: &Log) -> Result<(), LogError> {
-        let expected = log.expected(&self.segment);
+        let expected = log.verifier().expected(&self.segment);
         // After `expected`, so that it cannot describe the segment after a truncation.
-        log.check_unchanged(&self.segment, self.expected.version)?;
+        log.verifier().check_unchanged(&self.segment, self.expected.version)?;
         let file = self.segment.file(&log.disk, Kind::Log)?;
         self.scan = Scan::new(file, self.scan.position(), expected.size_bytes.into());
         self.expected = expected;
@@ -331,13 +427,13 @@ impl VerifiedScan {
             match (*digest, expected.digest) {
                 (Some(computed), Some(stored)) => compare_digests(0, computed, stored)?,
                 (None, Some(_)) => {}
-                (_, None) => log.check_epochs(sequence)?,
+                (_, None) => log.verifier().check_epochs(sequence)?,
             }
             Ok(None)
         });
         next.or_else(|failure| {
             // A concurrent truncation looks like damage, so it is ruled out before the mark.
-            log.check_unchanged(segment, expected.version)?;
+            log.verifier().check_unchanged(segment, expected.version)?;
             Err(segment.blame(&log.disk, segment.scan_failed(&log.disk, failure)))
         })
     }

@@ -5,10 +5,12 @@
 //! state. A batch is staged before it is written and committed after, so that a refused or failed
 //! append leaves no trace.
 
+pub(super) mod log_producers;
 pub(super) mod producer_budget;
 pub(super) mod producer_owners;
 pub(super) mod replay;
 pub(super) mod skipped;
+pub(super) mod snapshots;
 pub(super) mod transactions;
 pub(super) mod undo;
 

@@ -11,21 +11,18 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ottla_core::{
-    base::{ProducerId, TopicPartition},
-    protocol::batch::Header,
-    security::Principal,
-};
+use ottla_core::{base::ProducerId, security::Principal};
 use ottla_limits::budget::{Account, Budget, Exceeded, Owner, Sender};
+use parking_lot::Mutex;
 
 use super::{Producers, producer_owners::OwnerFile};
-use crate::{directory::LogDirectory, partition::Log};
+use crate::{directory::LogDirectory, fs::disk::Disk, invariants::StateLock};
 
 /// One producer in one partition: its entry, its last five batches, and its owner.
 pub(crate) const PRODUCER_BYTES: u64 = 400;
 
 /// The admitted producers, with the time of their last admission. Their first batch may be in flight.
-/// Negative IDs stand for [reservations](Log::reserve_producer).
+/// Negative IDs stand for [reservations](crate::LogProducers::reserve).
 pub(crate) type Owners = BTreeMap<ProducerId, (Owner, i64)>;
 
 /// The circumstances of a producer's admission to a partition.
@@ -38,12 +35,20 @@ pub struct Admission<'a> {
 }
 
 /// What one log holds of the budget.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ProducerCharges {
+    pub(super) disk: Arc<Disk>,
+    /// The log's name.
+    pub(super) name: Arc<str>,
+    pub(super) charges: Mutex<Charges>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Charges {
     /// `None` until the log has a producer, and if its directory has no budget.
     account: Option<Account>,
-    pub(crate) owners: Owners,
-    pub(crate) file: OwnerFile,
+    pub(super) owners: Owners,
+    pub(super) file: OwnerFile,
 }
 
 /// Present while expired producers are to be skipped.
@@ -60,59 +65,28 @@ impl LogDirectory {
     }
 }
 
-impl Log {
-    /// Admits a client's batch that has a producer id. `is_verified` returns whether its coordinator has
-    /// to confirm a transaction. A known producer needs neither function.
-    pub fn admit_batch<'a>(
-        &self,
-        header: &Header,
-        is_verified: impl FnOnce() -> bool,
-        admission: impl FnOnce() -> Admission<'a>,
-    ) -> Result<(), Exceeded> {
-        let (is_tracked, may_be_retry) = {
-            let producers = &self.state.read().producers;
-            (producers.contains(header.producer_id), producers.may_repeat_skipped(header))
-        };
-        // Only ended transactions are skipped, and the coordinator rejects their batches.
-        let may_be_retry = may_be_retry && !(header.is_transactional() && is_verified());
-        match self.disk.producer_budget.get() {
-            Some(budget) if may_be_retry => {
-                Err(budget.reject(&Sender::new(admission().principal.clone()), &self.name))
-            }
-            _ if is_tracked => Ok(()),
-            _ => self.admit_producer(header.producer_id, admission()),
-        }
+impl ProducerCharges {
+    pub(crate) fn new(disk: &Arc<Disk>, name: &Arc<str>) -> Self {
+        Self { disk: Arc::clone(disk), name: Arc::clone(name), charges: Mutex::default() }
     }
 
-    /// Charges the producer's entry to the principal, unless it exists or was admitted before.
-    pub fn admit_producer(&self, id: ProducerId, admission: Admission<'_>) -> Result<(), Exceeded> {
-        if self.state.read().producers.contains(id) {
-            return Ok(());
-        }
-        self.charge_owner(id, &self.name, admission)
+    pub(super) fn has_owner(&self, id: ProducerId) -> bool {
+        self.charges.lock().owners.contains_key(&id)
     }
 
-    /// Charges the principal for a producer's entry in a partition of `topic` that this node does not
-    /// store. The reservation is stored and expires like an admitted producer of this log.
-    pub fn reserve_producer(
-        &self,
-        id: ProducerId,
-        (topic, at): (&str, TopicPartition),
-        admission: Admission<'_>,
-    ) -> Result<(), Exceeded> {
-        let hash = Owner::named(&format!("{} {} {}", id.0, at.topic.0, at.partition.0)).0;
-        // The sign bit keeps a reservation apart from real producer IDs.
-        self.charge_owner(ProducerId(hash.cast_signed() | i64::MIN), topic, admission)
+    /// Releases all charges of a log that is closed.
+    pub(crate) fn clear(&self) {
+        *self.charges.lock() = Charges::default();
     }
 
-    fn charge_owner(
+    pub(super) fn charge_owner(
         &self,
         id: ProducerId,
         object: &str,
         Admission { principal, replicas, now_ms }: Admission<'_>,
     ) -> Result<(), Exceeded> {
         let Some(budget) = self.disk.producer_budget.get() else { return Ok(()) };
-        let ProducerCharges { account, owners, file } = &mut *self.producer_charges.lock();
+        let Charges { account, owners, file } = &mut *self.charges.lock();
         if let Some((_, admitted_ms)) = owners.get_mut(&id) {
             *admitted_ms = now_ms.max(*admitted_ms);
             return Ok(());
@@ -126,24 +100,18 @@ impl Log {
     }
 
     /// Sets the admitted producers of a log that has none yet.
-    pub(crate) fn set_producer_owners(&self, owners: Owners, file: OwnerFile) {
+    pub(super) fn set_owners(&self, owners: Owners, file: OwnerFile, state: &StateLock) {
         let Some(budget) = self.disk.producer_budget.get() else { return };
         let mut account = Account::new(budget);
         owners.values().for_each(|(owner, _)| account.resize(*owner, 0, PRODUCER_BYTES));
-        *self.producer_charges.lock() = ProducerCharges { account: Some(account), owners, file };
-        self.charge_producers(&self.state.read().producers);
-    }
-
-    /// Whether the log has or has admitted this producer, and has not expired it since.
-    pub(crate) fn is_live_producer(&self, id: ProducerId) -> bool {
-        let is_tracked = self.state.read().producers.contains(id);
-        is_tracked || self.producer_charges.lock().owners.contains_key(&id)
+        *self.charges.lock() = Charges { account: Some(account), owners, file };
+        self.charge_unowned(&state.read().producers);
     }
 
     /// Charges the entries that no principal was charged for. `producers` is the log's state.
-    pub(crate) fn charge_producers(&self, producers: &Producers) {
+    pub(crate) fn charge_unowned(&self, producers: &Producers) {
         let Some(budget) = self.disk.producer_budget.get() else { return };
-        let ProducerCharges { account, owners, .. } = &mut *self.producer_charges.lock();
+        let Charges { account, owners, .. } = &mut *self.charges.lock();
         let unowned = producers.len().saturating_sub(owners.len()) as u64;
         if unowned > 0 || account.is_some() {
             let account = account.get_or_insert_with(|| Account::new(budget));
@@ -152,10 +120,8 @@ impl Log {
     }
 
     /// Releases the charges of the producers that have expired.
-    pub(crate) fn release_producers(&self, producers: &Producers, now_ms: i64, expiration_ms: i64) {
-        if let ProducerCharges { account: Some(account), owners, file } =
-            &mut *self.producer_charges.lock()
-        {
+    pub(super) fn release(&self, producers: &Producers, now_ms: i64, expiration_ms: i64) {
+        if let Charges { account: Some(account), owners, file } = &mut *self.charges.lock() {
             owners.retain(|id, (owner, admitted_ms)| {
                 let is_live =
                     producers.contains(*id) || now_ms.saturating_sub(*admitted_ms) < expiration_ms;
@@ -166,13 +132,6 @@ impl Log {
                 is_live
             });
         }
-        self.charge_producers(producers);
-    }
-
-    pub(crate) fn producer_pressure(&self) -> Option<Pressure<'_>> {
-        let budget =
-            self.disk.producer_budget.get().filter(|budget| budget.used() > budget.limit() / 2)?;
-        let expiration_ms = self.config().producer_id_expiration_ms;
-        Some(Pressure { budget, expiration_ms })
+        self.charge_unowned(producers);
     }
 }

@@ -11,12 +11,12 @@ use ottla_core::base::ProducerId;
 use ottla_limits::budget::Owner;
 use tracing::warn;
 
-use super::producer_budget::{Owners, ProducerCharges};
+use super::producer_budget::{Charges, Owners, ProducerCharges};
 use crate::{
     directory::{LogDirectory, space::unless_no_space},
     error::{LogError, Operation},
     fs::{dir::Open, disk::Disk},
-    partition::Log,
+    invariants::StateLock,
 };
 
 pub(crate) const PRODUCER_OWNERS: &str = "ottla-producer-owners";
@@ -62,7 +62,7 @@ impl OwnerFile {
     }
 }
 
-impl ProducerCharges {
+impl Charges {
     /// Assumes that the caller applies the result.
     fn take_update(&mut self, disk: &Disk) -> Option<Update> {
         let stores_owners = self.owners.keys().next().is_some_and(|id| disk.stores_owner(*id));
@@ -105,19 +105,21 @@ impl LogDirectory {
         for log in self.logs() {
             match log.try_lock_files(std::time::Duration::ZERO) {
                 // The log was closed, or the directory has logged its failure.
-                Some(_files) => drop(log.save_producer_owners()),
+                Some(_files) => {
+                    drop(log.check_open().and_then(|()| log.producer_charges.save_owners()))
+                }
                 None => self.disk.has_unsaved_owners.store(true, Ordering::Release),
             }
         }
     }
 }
 
-impl Log {
-    /// The caller holds the files' lock. If the disk is full, a later call writes the file.
-    pub(crate) fn save_producer_owners(&self) -> Result<(), LogError> {
-        self.check_open()?;
+impl ProducerCharges {
+    /// The caller holds the files' lock of an open log. If the disk is full, a later call writes the
+    /// file.
+    pub(crate) fn save_owners(&self) -> Result<(), LogError> {
         // The lock is released before the write, because appends take it under the state's lock.
-        let update = self.producer_charges.lock().take_update(&self.disk);
+        let update = self.charges.lock().take_update(&self.disk);
         let Some(update) = update else { return Ok(()) };
         let path = format!("{}/{PRODUCER_OWNERS}", self.name);
         let result = self.disk.run(Operation::Write, &path, |dir| match update {
@@ -129,31 +131,31 @@ impl Log {
         });
         // `take_update` has assumed success, so the next call must rewrite the whole file.
         if result.is_err() {
-            self.producer_charges.lock().file.invalidate(&self.disk);
+            self.charges.lock().file.invalidate(&self.disk);
         }
         unless_no_space(result)
     }
 
     /// Reads the file, before the producers are replayed.
-    pub(crate) fn load_producer_owners(&self) -> Result<(), LogError> {
+    pub(crate) fn load_owners(&self, state: &StateLock) -> Result<(), LogError> {
         let file = format!("{}/{PRODUCER_OWNERS}", self.name);
         let bytes = self.disk.read_if_readable(&file)?.unwrap_or_default();
         let (entries, _) = bytes.as_chunks::<ENTRY_BYTES>();
         let owners: Owners = entries.iter().filter_map(|entry| decode(entry)).collect();
         let is_intact = !owners.is_empty() && owners.len() * ENTRY_BYTES == bytes.len();
         let len_bytes = bytes.len() as u64;
-        self.set_producer_owners(owners, OwnerFile::Appendable { len_bytes, unsaved: Vec::new() });
+        self.set_owners(owners, OwnerFile::Appendable { len_bytes, unsaved: Vec::new() }, state);
         if !is_intact {
             warn!(file, "ignoring unusable entries; their producers are charged to no principal");
-            self.producer_charges.lock().file.invalidate(&self.disk);
+            self.charges.lock().file.invalidate(&self.disk);
         }
         Ok(())
     }
 
     /// Takes over the owners from the log that this one replaces after a log directory move.
-    pub(crate) fn inherit_producer_owners(&self, source: &Self) {
-        let owners = source.producer_charges.lock().owners.clone();
-        self.set_producer_owners(owners, OwnerFile::Absent);
+    pub(crate) fn inherit_owners(&self, source: &Self, state: &StateLock) {
+        let owners = source.charges.lock().owners.clone();
+        self.set_owners(owners, OwnerFile::Absent, state);
         self.disk.has_unsaved_owners.store(true, Ordering::Release);
     }
 }

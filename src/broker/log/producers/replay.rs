@@ -3,7 +3,7 @@
 //! Invariant: the state after a damaged segment is unknown ([`Producers::is_known`]), unless a later
 //! snapshot supplies it.
 
-use std::{io::IoSlice, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ottla_core::{
@@ -19,11 +19,12 @@ use super::{
 };
 use crate::{
     error::{LogError, Operation},
-    fs::{dir::Open, disk::Disk},
+    fs::disk::Disk,
     integrity::small_files::Stored,
     mirror::MirrorEpochs,
     partition::Log,
     segment::{AbortedTxn, Kind, Segment, header::EndMarker, path},
+    write::{append::Appender, locks::LockedFiles},
 };
 
 /// A replay has no high watermark that would release the transactions that it completes.
@@ -44,22 +45,8 @@ pub(crate) struct Replay<'a> {
     account: Option<Account>,
 }
 
-impl Log {
-    /// The caller holds the files' lock.
-    pub(crate) fn replay(&self, snapshots: Vec<Offset>) -> Replay<'_> {
-        let state = self.state.read();
-        Replay {
-            log: self,
-            segments: state.spans().map(|(segment, end)| (Arc::clone(segment), end)).collect(),
-            snapshots,
-            now_ms: state.producers.last_seen_ms(),
-            producers: Producers::default(),
-            at: None,
-            account: self.disk.producer_budget.get().map(Account::new),
-        }
-    }
-
-    /// Sets the producer state to that of the log's end. The caller holds the files' lock and the `Appender`.
+impl Appender<'_> {
+    /// Sets the producer state to that of the log's end. The caller holds the files' lock.
     pub(crate) fn rebuild_producers(&self, snapshots: Vec<Offset>) -> Result<(), LogError> {
         // The replay reads files, so it works on a copy. Readers see the former state until it is
         // done.
@@ -68,7 +55,7 @@ impl Log {
             let end = state.log_end_offset;
             (end, state.producers.clone(), std::mem::replace(&mut state.undo, Undo::new(end)))
         };
-        let mut replay = self.replay(snapshots);
+        let mut replay = Replay::new(self, snapshots);
         if !producers.is_known() {
             // The state may be empty, and then has no time.
             replay.now_ms = replay.now_ms.max(self.state.read().rolled_ms);
@@ -83,35 +70,37 @@ impl Log {
         // The batches of skipped producers may have been deleted since.
         replay.producers.skipped.extend(&state.producers.skipped);
         state.producers = replay.producers;
-        self.charge_producers(&state.producers);
+        self.producer_charges.charge_unowned(&state.producers);
         Ok(())
     }
+}
 
-    /// Rebuilds producer state that was unknown, after a damaged segment was replaced or deleted. The
-    /// caller holds the files' lock.
+impl LockedFiles<'_> {
+    /// Rebuilds producer state that was unknown, after a damaged segment was replaced or deleted.
     pub(crate) fn restore_producers(&self) -> Result<(), LogError> {
         if self.state.read().producers.is_known() {
             return Ok(());
         }
-        let _appender = self.appender();
-        self.rebuild_producers(self.snapshots()?)
-    }
-
-    /// Writes the result of [`Producers::snapshot`], without a sync.
-    pub(crate) fn write_snapshot(
-        &self,
-        at: Offset,
-        bytes: Option<Vec<u8>>,
-    ) -> Result<(), LogError> {
-        let Some(bytes) = bytes else { return Ok(()) };
-        let file = path(&self.name, at, ".snapshot");
-        self.disk.run(Operation::Write, &file, |dir| {
-            dir.open(&file, Open::Truncated)?.write_at(0, &mut [IoSlice::new(&bytes)])
-        })
+        let appender = self.appender();
+        appender.rebuild_producers(self.snapshots.list()?)
     }
 }
 
-impl Replay<'_> {
+impl<'a> Replay<'a> {
+    /// The caller holds the files' lock.
+    pub(crate) fn new(log: &'a Log, snapshots: Vec<Offset>) -> Self {
+        let state = log.state.read();
+        Self {
+            log,
+            segments: state.spans().map(|(segment, end)| (Arc::clone(segment), end)).collect(),
+            snapshots,
+            now_ms: state.producers.last_seen_ms(),
+            producers: Producers::default(),
+            at: None,
+            account: log.disk.producer_budget.get().map(Account::new),
+        }
+    }
+
     fn at(&self) -> Offset {
         self.at.unwrap_or(self.segments[0].0.base)
     }
@@ -182,7 +171,8 @@ impl Replay<'_> {
         while let Some((found, batch)) = scan.next_batch().map_err(|e| e.into_error(disk, &path))? {
             let producers = &mut self.producers;
             let id = found.header.producer_id;
-            let pressure = self.log.producer_pressure().filter(|_| !self.log.is_live_producer(id));
+            let pressure =
+                self.log.producers().pressure().filter(|_| !self.log.producers().is_live(id));
             aborted.extend(producers.apply(&found.header, batch, mirror, pressure, self.now_ms));
             producers.merge_completed(COMPLETED_MAX);
             if let Some(account) = &mut self.account {

@@ -1,68 +1,23 @@
-//! The log's view of transactions: the last stable offset and `read_committed` reads.
+//! `read_committed` reads, and the aborted transactions that they need.
 //!
-//! Invariants: the first unstable offset is never below the log start offset. An aborted transaction
-//! is in the transaction index before its marker is visible. An entry's `last_stable_offset` is a lower
-//! bound for the records of all later entries, so a lookup can stop there.
+//! Invariants: an aborted transaction is in the transaction index before its marker is visible. An
+//! entry's `last_stable_offset` is a lower bound for the records of all later entries, so a lookup can
+//! stop there.
 
 use std::{ops::Range, sync::Arc};
 
-use ottla_core::{
-    base::{CoordinationBug, Offset, ProducerId},
-    protocol::batch::Header,
-};
+use ottla_core::base::Offset;
 
-use super::ActiveProducer;
 use crate::{
     error::{LogError, Operation},
     fs::disk::Disk,
-    partition::{FileSlice, Log, State},
+    partition::{FileSlice, Log},
     read::MAX_RETRIES,
     segment::{AbortedTxn, Segment, txn_index::CHUNK_ENTRIES},
+    write::locks::LockedFiles,
 };
 
 impl Log {
-    /// The first offset of a transaction that is open, or whose marker is not below
-    /// `high_watermark`. The last stable offset is the lower of the two.
-    #[must_use]
-    pub fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
-        let state = self.state.read();
-        let first = state.producers.first_unstable_offset(high_watermark)?;
-        let first = first.plus(CoordinationBug::StableOffsetOffByOne.is_planted().into());
-        Some(first.max(state.log_start_offset))
-    }
-
-    /// Lets the log forget the transactions and undo entries below the high watermark.
-    pub fn high_watermark_moved(&self, high_watermark: Offset) {
-        self.release_transactions(high_watermark);
-    }
-
-    /// Like [`Self::high_watermark_moved`]. Returns whether the high watermark passed a marker that
-    /// ended a transaction.
-    pub fn release_transactions(&self, high_watermark: Offset) -> bool {
-        let remembers = |state: &State| state.producers.has_completed() || !state.undo.is_empty();
-        // A log with nothing to release skips the write lock, which would block its readers.
-        if !remembers(&self.state.read()) {
-            return false;
-        }
-        let mut state = self.state.write();
-        state.undo.forget_before(high_watermark);
-        state.producers.high_watermark_moved(high_watermark)
-    }
-
-    pub fn producer(&self, id: ProducerId) -> Option<ActiveProducer> {
-        self.state.read().producers.find(id)
-    }
-
-    /// Whether an append of this batch would be recognized as a retry.
-    pub fn is_duplicate(&self, header: &Header) -> bool {
-        self.state.read().producers.duplicate_of(header).is_some()
-    }
-
-    /// The earliest time at which a producer with an open transaction last wrote.
-    pub fn oldest_open_write_ms(&self) -> Option<i64> {
-        self.state.read().producers.oldest_open_write_ms()
-    }
-
     /// Like [`Self::read_records`], with the aborted transactions that overlap the returned batches.
     pub fn read_committed(
         &self,
@@ -114,7 +69,7 @@ impl Log {
         // later one has a marker for them.
         let is_decided_before = |segment: &Segment| {
             segment.base >= offsets.end
-                && self.snapshot_at(segment.base).is_some_and(|producers| {
+                && self.snapshots.read(segment.base).is_some_and(|producers| {
                     producers.first_unstable_offset(segment.base).is_none_or(|at| at >= offsets.end)
                 })
         };
@@ -138,13 +93,14 @@ impl Log {
         };
         self.with_retries(|view| search(view.segments_from(offsets.start)), None)
     }
+}
 
+impl LockedFiles<'_> {
     /// Durably removes the producer snapshots that precede a marker which compaction is about to
     /// remove. A replay from one of them would leave the marker's transaction open permanently.
     pub(crate) fn remove_snapshots_up_to(&self, marker: Offset) -> Result<(), LogError> {
-        let _files = self.lock_files();
         self.check_open()?;
-        self.remove_snapshots(|at| at <= marker)?;
+        self.snapshots.remove(|at| at <= marker)?;
         self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))
     }
 }

@@ -17,25 +17,27 @@ mod walk;
 use std::sync::{Arc, atomic::AtomicBool};
 
 use ottla_core::base::{Offset, TopicId};
-use parking_lot::Mutex;
 
 use self::files::Files;
 use super::{
     RwLock,
     arrivals::ArrivalTracker,
-    checkpoint::LEADER_EPOCHS,
+    cleanup::compact::CompactionFlag,
     config::LogConfig,
-    epochs::Epochs,
+    epochs::{EpochCheckpoint, Epochs},
     error::{Damage, LogError},
-    fs::disk::Disk,
+    fs::{disk::Disk, page_cache::PageCache},
     integrity::{
         damage::LostTail,
         manifest::{MANIFEST, Manifest, ManifestFile},
-        small_files::Stored,
+        patch::PatchFlag,
     },
     invariants::StateLock,
     partition::{Log, State},
-    producers::{Producers, undo::Undo},
+    producers::{
+        Producers, producer_budget::ProducerCharges, replay::Replay, snapshots::Snapshots,
+        undo::Undo,
+    },
     segment::{Kind, Segment, path},
     write::{
         durable::{DirChanges, Durable},
@@ -149,7 +151,7 @@ impl Log {
             return Err(disk.corrupt(&format!("{name}/{MANIFEST}"), 0, Damage::Format));
         }
         let (log, _) = Self::recover(disk, Arc::clone(name), config, files, now_ms)?;
-        log.check_undamaged().map_err(|error| disk.fail(error))?;
+        log.segments().check_undamaged().map_err(|error| disk.fail(error))?;
         Ok(log)
     }
 
@@ -180,22 +182,23 @@ impl Log {
         let manifest = std::mem::take(&mut files.manifest_file);
         let log = Self::new(disk, name, config, files.manifest.topic_id, state, manifest);
         let was_clean = files.checkpointed.clean && lost_tail.is_none();
-        log.recover_producers(&files, &validated, was_clean, now_ms)?;
-        log.recover_epochs(&files.epochs, was_clean)?;
+        let recovering = Recovering { log: &log, files: &files, validated: &validated };
+        recovering.rebuild_producers(was_clean, now_ms)?;
+        log.epochs().recover_checkpoint(disk, &log.name, &files.epochs, was_clean)?;
         if files.segments.is_empty() {
             log.dir_changes.add();
         } else {
             // The state counts everything up to the end as flushed. After a kill, recovery may have
             // read those bytes from the page cache only.
-            log.sync_recovered(&validated, recovery.cut.is_some())?;
+            recovering.sync(recovery.cut.is_some())?;
         }
         if lost_tail.is_some() {
             // The manifest has the lost tail by now (`check_end`), so this destroys no evidence.
-            log.lower_checkpoints(end)?;
+            disk.lower_checkpoints(&log.key, end)?;
         }
         if lost_tail.is_some()
             || files.manifest_problem.is_some()
-            || log.differs_from(&files.manifest)
+            || recovering.has_outdated_manifest()
         {
             log.write_manifest()?;
         }
@@ -223,54 +226,59 @@ impl Log {
         Self {
             key: super::directory::moves::key_of(&name)
                 .map_or_else(|| Arc::clone(&name), Arc::from),
+            producer_charges: ProducerCharges::new(disk, &name),
+            snapshots: Snapshots::new(disk, &name),
             name,
             topic_id: RwLock::new(topic_id),
             disk: Arc::clone(disk),
             config: RwLock::new(config),
             end_at_open: state.log_end_offset,
             locks: WriteLocks::default(),
-            compacting: AtomicBool::new(false),
-            patching: AtomicBool::new(false),
+            compacting: CompactionFlag::default(),
+            patching: PatchFlag::default(),
             state: StateLock::new(state),
-            producer_charges: Mutex::default(),
             manifest,
             dir_changes: DirChanges::default(),
-            is_unread: AtomicBool::new(false),
+            page_cache: PageCache::default(),
             flushes_each_append: AtomicBool::new(false),
-            epochs_dirty: AtomicBool::new(false),
-            epochs_behind: AtomicBool::new(false),
+            epoch_checkpoint: EpochCheckpoint::default(),
         }
     }
+}
 
+/// A log whose segments are loaded, while the rest of its state is rebuilt from them.
+struct Recovering<'a> {
+    log: &'a Log,
+    files: &'a Files,
+    /// The positions of the segments whose indexes were rebuilt.
+    validated: &'a [usize],
+}
+
+impl Recovering<'_> {
     /// Rebuilds the producer state, and the transaction indexes of the validated segments.
-    fn recover_producers(
-        &self,
-        files: &Files,
-        validated: &[usize],
-        was_clean: bool,
-        now_ms: i64,
-    ) -> Result<(), LogError> {
-        let segments = self.state.read().segments.clone();
-        let end = self.end_at_open;
+    fn rebuild_producers(&self, was_clean: bool, now_ms: i64) -> Result<(), LogError> {
+        let Self { log, files, validated } = *self;
+        let segments = log.state.read().segments.clone();
+        let end = log.end_at_open;
         if files.has_producer_owners {
-            self.load_producer_owners()?;
+            log.producer_charges.load_owners(&log.state)?;
         }
-        let mut replay = self.replay(files.snapshots.clone());
+        let mut replay = Replay::new(log, files.snapshots.clone());
         replay.now_ms = now_ms;
         let rewrite = |at: Offset, producers: &Producers| match producers.snapshot() {
-            Some(bytes) => self.disk.replace(&path(&self.name, at, ".snapshot"), &bytes),
+            Some(bytes) => log.disk.replace(&path(&log.name, at, ".snapshot"), &bytes),
             None => Ok(()),
         };
         for segment in validated.iter().map(|at| &segments[*at]) {
             replay.advance_to(segment.base)?;
             // A roll does not sync its snapshot, so a power cut may have torn it.
-            if segment.base > segments[0].base && self.snapshot_at(segment.base).is_none() {
+            if segment.base > segments[0].base && log.snapshots.read(segment.base).is_none() {
                 rewrite(segment.base, &replay.producers)?;
             }
             // Validation has reset the transaction index, and only the producer state can refill
             // it.
             for txn in replay.scan_next()? {
-                segment.add_aborted(&self.disk, txn)?;
+                segment.add_aborted(&log.disk, txn)?;
             }
             if !replay.producers.is_known() {
                 segment.forget_aborts();
@@ -279,57 +287,47 @@ impl Log {
         replay.advance_to(end)?;
         if was_clean && files.snapshots.contains(&end) && !replay.snapshots.contains(&end) {
             rewrite(end, &replay.producers)?;
-            self.disk.note_rebuilt(&path(&self.name, end, ".snapshot"), "it is damaged");
+            log.disk.note_rebuilt(&path(&log.name, end, ".snapshot"), "it is damaged");
         }
         // A clean shutdown's snapshot is kept until there is a newer one.
         let newest = replay.snapshots.iter().rfind(|at| **at <= end);
-        let newest = newest.filter(|at| was_clean || self.snapshot_at(**at).is_some());
+        let newest = newest.filter(|at| was_clean || log.snapshots.read(**at).is_some());
         let is_base = |at: &Offset| segments.binary_search_by_key(at, |it| it.base).is_ok();
         for at in replay.snapshots.iter().filter(|at| Some(*at) != newest && !is_base(at)) {
-            files::remove(&self.disk, &path(&self.name, *at, ".snapshot"))?;
+            files::remove(&log.disk, &path(&log.name, *at, ".snapshot"))?;
         }
-        let mut state = self.state.write();
+        let mut state = log.state.write();
         state.opened_clean_at.take_if(|_| newest != Some(&end));
         state.producers = replay.producers;
-        self.charge_producers(&state.producers);
+        log.producer_charges.charge_unowned(&state.producers);
         Ok(())
-    }
-
-    fn recover_epochs(&self, stored: &Stored<Epochs>, was_clean: bool) -> Result<(), LogError> {
-        let epochs = self.epochs_with_records();
-        let is_unneeded = *stored == Stored::Missing && epochs.latest().is_none();
-        if is_unneeded || stored.valid() == Some(&epochs) {
-            return Ok(());
-        }
-        // Kafka also stores an epoch that has no records.
-        let is_wrong = stored.valid().is_none_or(|stored| !stored.all().starts_with(epochs.all()));
-        let file = format!("{}/{LEADER_EPOCHS}", self.name);
-        stored.rewrite(&self.disk, &file, epochs.encode(), was_clean && is_wrong)
     }
 
     /// Makes the recovered log durable. If the next crash undid a truncation, the removed bytes would
     /// reappear before later appends.
-    fn sync_recovered(&self, validated: &[usize], was_cut: bool) -> Result<(), LogError> {
-        let segments = self.state.read().segments.clone();
+    fn sync(&self, was_cut: bool) -> Result<(), LogError> {
+        let Self { log, validated, .. } = *self;
+        let segments = log.state.read().segments.clone();
         for at in validated {
             match segments.get(at + 1) {
-                Some(next) => self.sync_closed(&segments[*at], next.base)?,
-                None => segments[*at].sync(&self.disk, &[Kind::Log])?,
+                Some(next) => segments[*at].sync_closed(&log.disk, &log.snapshots, next.base)?,
+                None => segments[*at].sync(&log.disk, &[Kind::Log])?,
             }
         }
-        if was_cut || !validated.is_empty() || self.is_damaged() {
-            self.sync_entries()?;
+        if was_cut || !validated.is_empty() || log.segments().is_damaged() {
+            log.disk.sync_log_entries(&log.name)?;
         }
-        let mut state = self.state.write();
+        let mut state = log.state.write();
         let end = state.end();
         state.durable.advance(&end);
         Ok(())
     }
 
-    /// Whether `stored` is outdated by more than appends to the active segment.
-    fn differs_from(&self, stored: &Manifest) -> bool {
-        let mut current = self.describe(false);
-        let active = self.state.read().active().base;
+    /// Whether the stored manifest is outdated by more than appends to the active segment.
+    fn has_outdated_manifest(&self) -> bool {
+        let stored = &self.files.manifest;
+        let mut current = self.log.describe(false);
+        let active = self.log.state.read().active().base;
         current.segments.retain(|listed| listed.base < active);
         !stored.segments.starts_with(&current.segments) || stored.end > current.end
     }

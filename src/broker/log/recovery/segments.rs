@@ -18,7 +18,6 @@ use crate::{
         summary::SegmentSummary,
         suspect::SuspectFile,
     },
-    partition::Log,
     segment::{Kind, Segment, path},
 };
 
@@ -170,7 +169,7 @@ impl Opening<'_> {
         let segment = Segment::empty(self.disk, self.name, base);
         let file = SuspectFile::open(self.disk, segment.path(Kind::Log))?;
         let mut walk = Walk::new(self, &file, base, next);
-        let limits = Log::limits(self.config);
+        let limits = self.config.index_limits();
         let failure = walk.run(|header| _ = segment.publish(header, limits));
         let failure = failure.or(file.is_unreadable(self.disk)?.then_some(Damage::Torn));
         let valid_bytes = walk.position;

@@ -12,8 +12,12 @@ use ottla_core::base::{LeaderEpoch, Offset};
 
 use crate::{
     error::{LogError, Operation, StorageError},
+    fs::disk::Disk,
+    invariants::StateLock,
     partition::{Log, State},
+    producers::replay::Replay,
     segment::path,
+    write::locks::LockedFiles,
 };
 
 /// The cause of a failed read between the log start offset and the local start offset.
@@ -50,6 +54,15 @@ pub struct LocalSegment {
     pub is_damaged: bool,
 }
 
+impl Evicted {
+    /// The error does not take the directory offline.
+    pub(crate) fn into_error(self, disk: &Disk, log: &str) -> LogError {
+        let source = Arc::new(io::Error::other(self));
+        let path = disk.absolute(log);
+        StorageError { operation: Operation::Read, path, source }.into()
+    }
+}
+
 impl LogError {
     /// Set if a read failed only because its offset is evicted. The directory stays online, and a
     /// caller that does not check this reports a retriable storage error.
@@ -69,37 +82,30 @@ impl State {
     }
 }
 
-impl Log {
-    /// The first offset that can be read from this disk. It is at least the log start offset.
-    #[must_use]
-    pub fn local_start_offset(&self) -> Offset {
-        self.state.read().local_start()
-    }
+/// The offsets of an open log that only tiered storage has. It holds no lock between calls.
+pub struct EvictedRange<'a> {
+    state: &'a StateLock,
+}
 
-    /// The log start offset and the local start offset at one moment.
-    pub fn start_offsets(&self) -> (Offset, Offset) {
-        let state = self.state.read();
-        (state.log_start_offset, state.local_start())
-    }
-
+impl EvictedRange<'_> {
     /// The offsets from the log start to the local start, if there are any.
-    pub fn evicted_offsets(&self) -> Option<Range<Offset>> {
+    pub fn offsets(&self) -> Option<Range<Offset>> {
         self.state.read().evicted()
     }
 
     /// No evicted record is newer than this, if that is known.
-    pub fn evicted_newest_ms(&self) -> Option<i64> {
+    pub fn newest_ms(&self) -> Option<i64> {
         self.state.read().evicted_newest_ms
     }
 
     /// Where to truncate instead of `to`. The log does not know the producer state at an evicted
     /// offset, so it drops its whole history, and gets it again from the log that it copies.
-    pub fn before_evicted(&self, to: Offset) -> Offset {
-        self.evicted_offsets().filter(|evicted| evicted.contains(&to)).map_or(to, |it| it.start)
+    pub fn truncation_point(&self, to: Offset) -> Offset {
+        self.offsets().filter(|evicted| evicted.contains(&to)).map_or(to, |it| it.start)
     }
 
     /// The [`StoredCopy::incarnation`] that has the evicted offsets, if there are any.
-    pub fn evicted_incarnation(&self) -> Option<u64> {
+    pub fn incarnation(&self) -> Option<u64> {
         let state = self.state.read();
         state.evicted().map(|_| state.evicted_to)
     }
@@ -123,23 +129,23 @@ impl Log {
         }
         is_raised
     }
+}
 
-    /// The segments, oldest first. Does no I/O; see [`Self::confirm_timestamps`].
-    pub fn local_segments(&self, now_ms: i64) -> Vec<LocalSegment> {
+impl Log {
+    pub const fn evicted(&self) -> EvictedRange<'_> {
+        EvictedRange { state: &self.state }
+    }
+
+    /// The first offset that can be read from this disk. It is at least the log start offset.
+    #[must_use]
+    pub fn local_start_offset(&self) -> Offset {
+        self.state.read().local_start()
+    }
+
+    /// The log start offset and the local start offset at one moment.
+    pub fn start_offsets(&self) -> (Offset, Offset) {
         let state = self.state.read();
-        let segments = state.spans().map(|(segment, end)| {
-            let newest_ms = segment.age_ms(now_ms).map(|age_ms| now_ms.saturating_sub(age_ms));
-            let retained_ms = state.retained_ms(segment, end, now_ms);
-            LocalSegment {
-                offsets: segment.base..end,
-                size_bytes: segment.size_bytes().into(),
-                newest_ms,
-                written_ms: newest_ms.map(|newest_ms| segment.written_ms(newest_ms, now_ms)),
-                retention_start_ms: retained_ms.map(|ms| now_ms.saturating_sub(ms)),
-                is_damaged: segment.damage().is_some(),
-            }
-        });
-        segments.collect()
+        (state.log_start_offset, state.local_start())
     }
 
     /// Evicts the whole segments below `high_watermark` that `copy` covers, damaged ones included, and
@@ -157,20 +163,20 @@ impl Log {
         high_watermark: Offset,
         now_ms: i64,
     ) -> Result<u64, LogError> {
-        let _files = self.lock_files();
+        let files = self.lock_files();
         self.check_open()?;
         // The same epoch at the copy's last offset proves that it has this log's records. A copy of
         // an earlier incarnation is deleted. In a compacted log, an evicted value would outlive its
         // tombstone.
-        if self.epoch_at(copy.end.plus(-1)) != Some(copy.last_epoch)
-            || self.evicted_incarnation() > Some(copy.incarnation)
+        if self.epochs().at(copy.end.plus(-1)) != Some(copy.last_epoch)
+            || self.evicted().incarnation() > Some(copy.incarnation)
             || self.state.read().newest_copy > copy.incarnation
             || self.config().compact
         {
             return Ok(0);
         }
         // Offsets that were evicted to a deleted copy must not pass for part of this one.
-        self.forget_copies_before(copy.incarnation);
+        self.evicted().forget_copies_before(copy.incarnation);
         let below = copy.end.min(high_watermark);
         let covers_active = || {
             let state = self.state.read();
@@ -197,36 +203,31 @@ impl Log {
             self.flush()?;
         }
         // Once the earlier segments are gone, the producer state at `base` cannot be replayed.
-        self.ensure_snapshot(base)?;
+        files.ensure_snapshot(base)?;
         {
             let mut state = self.state.write();
             (state.evicted_to, state.evicted_newest_ms) = (copy.incarnation, newest_ms);
         }
-        self.remove_below(base)?;
+        files.remove_below(base)?;
         // Otherwise the next plan could count the freed bytes as missing, and evict them twice.
         self.disk.volume.measure();
         // Tiering may have been turned off meanwhile.
         let newest_copy = self.state.read().newest_copy;
-        self.forget_copies_before(newest_copy);
+        self.evicted().forget_copies_before(newest_copy);
         Ok(bytes)
     }
+}
 
+impl LockedFiles<'_> {
     /// Writes the producer snapshot at a segment's base if it is unusable and the earlier segments
-    /// still allow a replay. The caller holds the files' lock.
+    /// still allow a replay.
     fn ensure_snapshot(&self, base: Offset) -> Result<(), LogError> {
-        if self.snapshot_at(base).is_some() {
-            return self.sync_snapshot(base);
+        if self.snapshots.read(base).is_some() {
+            return self.snapshots.sync(base);
         }
-        let mut replay = self.replay(self.snapshots()?);
+        let mut replay = Replay::new(self, self.snapshots.list()?);
         replay.advance_to(base)?;
         let Some(bytes) = replay.producers.snapshot() else { return Ok(()) };
         self.disk.replace(&path(&self.name, base, ".snapshot"), &bytes)
-    }
-
-    /// The error does not take the directory offline.
-    pub(crate) fn evicted_error(&self, offset: Offset, local_start: Offset) -> LogError {
-        let source = Arc::new(io::Error::other(Evicted { offset, local_start }));
-        let path = self.disk.absolute(&self.name);
-        StorageError { operation: Operation::Read, path, source }.into()
     }
 }

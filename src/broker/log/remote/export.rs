@@ -104,6 +104,23 @@ impl Run {
             Some((header, start..*position))
         })
     }
+
+    /// Only batches from before this process can have a header that understates their records.
+    fn newest_ms(&self, end_at_open: Offset, now_ms: i64) -> i64 {
+        let mut newest_ms = -1;
+        for (header, bytes) in self.iter() {
+            newest_ms = newest_ms.max(header.max_timestamp_ms);
+            if header.base_offset < end_at_open
+                && let Ok(batch) = Batch::split_from(&mut self.batches.slice(bytes))
+            {
+                // Consumers cannot read the rest of a malformed batch either.
+                drop(batch.scan(RecordLimits::default(), |record| {
+                    newest_ms = newest_ms.max(record.timestamp_ms.min(now_ms));
+                }));
+            }
+        }
+        newest_ms
+    }
 }
 
 impl Log {
@@ -120,55 +137,61 @@ impl Log {
         let from = request.offsets.start;
         // A copy reaches the high watermark. At the last stable offset, it could have half of a
         // committed transaction whose other half has already replaced older values.
-        let unstable = self.first_unstable_offset(high_watermark).filter(|_| !request.is_copy);
+        let unstable =
+            self.producers().first_unstable_offset(high_watermark).filter(|_| !request.is_copy);
         let stable = unstable.unwrap_or(high_watermark);
         let until = request.offsets.end.min(stable).min(high_watermark);
-        let export = |view: &View| {
-            self.check_readable(&self.state.read(), Some(from))?;
-            let run = self.read_run(
-                view,
-                from..until.min(view.end),
-                request.max_bytes,
-                &request.buffers,
-            )?;
+        let attempt = |view: &View| {
+            self.state.read().check_readable(&self.disk, &self.name, Some(from))?;
+            let export = Export { log: self, view };
+            let run =
+                export.read_run(from..until.min(view.end), request.max_bytes, &request.buffers)?;
             if run.end <= from {
                 return Ok(None);
             }
-            let exported = self.describe_run(view, request, run, cursor)?;
+            let exported = export.describe_run(request, run, cursor)?;
             // The transaction indexes and the epochs must be those of the batches.
             let state = self.state.read();
-            self.check_readable(&state, Some(from))?;
+            state.check_readable(&self.disk, &self.name, Some(from))?;
             Ok((state.generation == view.generation).then_some(exported))
         };
-        self.with_retries(export, None)
+        self.with_retries(attempt, None)
     }
+}
 
+/// One attempt at an export, on the segments that `view` saw.
+struct Export<'a> {
+    log: &'a Log,
+    view: &'a View,
+}
+
+impl Export<'_> {
     fn describe_run(
         &self,
-        view: &View,
         request: &ExportRequest,
         run: Run,
         cursor: &ExportCursor,
     ) -> Result<Exported, LogError> {
         let offsets = request.offsets.start..run.end;
         let now_ms = request.now_ms;
-        let mirror = self.mirror_epochs();
+        let mirror = self.log.mirror_epochs();
         let mut producers = match self.usable(cursor, offsets.start, mirror) {
             _ if request.is_copy => Producers::default(),
             Some(producers) => producers.clone(),
-            None => self.replay_to(view, offsets.start, mirror, now_ms)?,
+            None => self.replay_to(offsets.start, mirror, now_ms)?,
         };
         if !request.is_copy {
             self.apply_run(&mut producers, &run, mirror, now_ms);
         }
-        producers.expire(now_ms, self.config().producer_id_expiration_ms);
+        producers.expire(now_ms, self.log.config().producer_id_expiration_ms);
         let has_transactions = run.headers.iter().any(Header::is_transactional);
-        let aborted = self.find_aborted(offsets.clone(), has_transactions)?;
-        let last_epoch = self.state.read().epochs.of(run.end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
-        let arrived_ms = self.state.read().arrivals.known.latest_ms(offsets.clone());
+        let aborted = self.log.find_aborted(offsets.clone(), has_transactions)?;
+        let last_epoch =
+            self.log.state.read().epochs.of(run.end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
+        let arrived_ms = self.log.state.read().arrivals.known.latest_ms(offsets.clone());
         Ok(Exported {
             arrived_ms,
-            newest_ms: self.newest_ms(&run, now_ms),
+            newest_ms: run.newest_ms(self.log.end_at_open, now_ms),
             batches: run.batches,
             aborted,
             producers: producers.encode().into(),
@@ -192,29 +215,28 @@ impl Log {
         let at = cursor.0.as_ref().filter(|at| at.offset == offset && at.mirror == mirror)?;
         // Compaction may have removed the marker of an open transaction since.
         let may_be_stale =
-            self.config().compact && at.producers.first_unstable_offset(offset).is_some();
+            self.log.config().compact && at.producers.first_unstable_offset(offset).is_some();
         // The same epoch before `offset` means the same history up to it.
-        (!may_be_stale && self.epoch_at(offset.plus(-1)) == Some(at.last_epoch))
+        (!may_be_stale && self.log.epochs().at(offset.plus(-1)) == Some(at.last_epoch))
             .then_some(&at.producers)
     }
 
     /// The producer state after the batches that end at or before `offset`.
     fn replay_to(
         &self,
-        view: &View,
         offset: Offset,
         mirror: MirrorEpochs,
         now_ms: i64,
     ) -> Result<Producers, LogError> {
-        let segments = view.segments_from(Offset::ZERO);
+        let segments = self.view.segments_from(Offset::ZERO);
         let mut earlier = segments.iter().rev().filter(|segment| segment.base <= offset);
-        let snapshot =
-            earlier.find_map(|segment| Some((segment.base, self.snapshot_at(segment.base)?)));
+        let snapshot = earlier
+            .find_map(|segment| Some((segment.base, self.log.snapshots.read(segment.base)?)));
         let (mut at, mut producers) = snapshot.unwrap_or((segments[0].base, Producers::default()));
         // An eviction or deletion may have removed the snapshots.
-        self.check_unchanged(&segments[0], segments[0].version())?;
+        self.log.verifier().check_unchanged(&segments[0], segments[0].version())?;
         while at < offset {
-            let run = self.read_run(view, at..offset, REPLAY_BYTES, &SpareBuffers::default())?;
+            let run = self.read_run(at..offset, REPLAY_BYTES, &SpareBuffers::default())?;
             if run.end <= at {
                 break;
             }
@@ -226,34 +248,19 @@ impl Log {
 
     fn apply_run(&self, producers: &mut Producers, run: &Run, mirror: MirrorEpochs, now_ms: i64) {
         for (header, bytes) in run.iter().filter(|(header, _)| header.has_producer()) {
-            let pressure =
-                self.producer_pressure().filter(|_| !self.is_live_producer(header.producer_id));
+            let pressure = self
+                .log
+                .producers()
+                .pressure()
+                .filter(|_| !self.log.producers().is_live(header.producer_id));
             producers.apply(header, &run.batches[bytes], mirror, pressure, now_ms);
         }
         producers.high_watermark_moved(run.end);
     }
 
-    /// Only batches from before this process can have a header that understates their records.
-    fn newest_ms(&self, run: &Run, now_ms: i64) -> i64 {
-        let mut newest_ms = -1;
-        for (header, bytes) in run.iter() {
-            newest_ms = newest_ms.max(header.max_timestamp_ms);
-            if header.base_offset < self.end_at_open
-                && let Ok(batch) = Batch::split_from(&mut run.batches.slice(bytes))
-            {
-                // Consumers cannot read the rest of a malformed batch either.
-                drop(batch.scan(RecordLimits::default(), |record| {
-                    newest_ms = newest_ms.max(record.timestamp_ms.min(now_ms));
-                }));
-            }
-        }
-        newest_ms
-    }
-
     /// Reads the whole batches that end within `offsets`, up to `max_bytes` or a damaged segment.
     fn read_run(
         &self,
-        view: &View,
         offsets: Range<Offset>,
         max_bytes: u32,
         buffers: &SpareBuffers,
@@ -263,20 +270,23 @@ impl Log {
         let mut len_bytes = 0u32;
         let mut from = offsets.start;
         while from < offsets.end
-            && let Some((segment, next_base, first)) = view.locate(self, from)?
+            && let Some((segment, next_base, first)) = self.view.locate(self.log, from)?
         {
             let limits = ReadLimits {
                 upper_bound: offsets.end,
                 max_bytes: max_bytes.saturating_sub(len_bytes),
                 at_least_one: extents.is_empty(),
             };
-            let Some(extent) = segment.extent(&*self.disk, first.batch, next_base, limits)? else {
+            let Some(extent) = segment.extent(&*self.log.disk, first.batch, next_base, limits)?
+            else {
                 break;
             };
             extents.push((segment, extent));
             len_bytes += extent.len_bytes;
             let is_whole = extent.position + extent.len_bytes == segment.size_bytes();
-            match next_base.filter(|base| is_whole && self.damage_at(*base).is_none()) {
+            match next_base
+                .filter(|base| is_whole && self.log.segments().damage_at(*base).is_none())
+            {
                 Some(base) => from = base,
                 None => break,
             }
@@ -292,8 +302,8 @@ impl Log {
         let mut end = headers.last().map_or(offsets.start, Header::next_offset);
         // If no further batch starts within the range, the rest is a gap that belongs to this run.
         // Damaged offsets must not pass for a gap.
-        if end < offsets.end && self.damage_at(end).is_none() {
-            let next = view.locate(self, end)?.map(|(.., next)| next.batch.base_offset);
+        if end < offsets.end && self.log.segments().damage_at(end).is_none() {
+            let next = self.view.locate(self.log, end)?.map(|(.., next)| next.batch.base_offset);
             if next.is_none_or(|next| next >= offsets.end) {
                 end = offsets.end;
             }
@@ -309,9 +319,9 @@ impl Log {
         buffer: &mut [u8],
         headers: &mut Vec<Header>,
     ) -> Result<(), LogError> {
-        let disk = &*self.disk;
+        let disk = &*self.log.disk;
         let start = u64::from(extent.position);
-        let expected = self.expected(segment);
+        let expected = self.log.verifier().expected(segment);
         let failed = |failure| segment.scan_failed(disk, failure);
         let read = segment.file(disk, Kind::Log)?.read_at(start, buffer);
         let filled = read.map_err(|error| failed(ScanFailure::Io(error)))?;
@@ -334,6 +344,6 @@ impl Log {
         let file = segment.file(disk, Kind::Log)?;
         // No CRC covers the last batch's base offset, so the next header must confirm it.
         let scan = Scan::new(file, bytes.end.into(), expected.size_bytes.into());
-        self.confirm_sequence(segment, &expected, sequence, scan, bytes)
+        self.log.verifier().confirm_sequence(segment, &expected, sequence, scan, bytes)
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: after a crash, a log has either all of an installed history or none of it. It never
 //! starts at the history's end, which would declare the evicted records deleted.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use ottla_core::{
@@ -19,7 +19,7 @@ use crate::{
     partition::Log,
     producers::{Producers, undo::Undo},
     segment::{Kind, Segment, path},
-    write::journal::ALL_SEGMENTS,
+    write::{journal::ALL_SEGMENTS, locks::Truncator},
 };
 
 /// The state of a log at its local start offset.
@@ -186,7 +186,7 @@ impl Log {
             history.epochs.truncate_from_end(history.end);
             // The file is read without a lock. If an eviction or a truncation has moved the local
             // start meanwhile, the version differs and the loop repeats.
-            let producers = self.snapshot_at(history.end);
+            let producers = self.snapshots.read(history.end);
             self.check_open()?;
             let state = self.state.read();
             if version != (state.generation, state.removals) {
@@ -217,33 +217,32 @@ impl Log {
         if self.mirror_epochs() == MirrorEpochs::NONE {
             self.set_mirror_epochs(history.mirror)?;
         }
-        let (_files, _appender) = (self.lock_files(), self.appender());
-        self.check_open()?;
+        let truncator = self.truncator()?;
         let mut history = history.clone();
         let mirrored_below = self.mirror_epochs().mirrored_below;
         if history.epochs.latest().is_some_and(|latest| latest.epoch < mirrored_below) {
             history.producers.keep_open_transactions();
         }
-        self.restart_with(history)
+        truncator.restart_with(history)
     }
+}
 
-    /// Empties a log that has evicted records, and starts it at `offset` without a history. The
-    /// caller holds the files' lock and the `Appender`.
+impl Truncator<'_> {
+    /// Empties a log that has evicted records, and starts it at `offset` without a history.
     pub(crate) fn drop_history(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
-        self.truncate_locked(self.local_start_offset(), keep_files)?;
+        self.truncate(self.local_start_offset(), keep_files)?;
         self.restart_with(History::none(offset))
     }
 
     /// Truncates the log to `offset`, which is evicted. Without the `producers` at that offset, only
-    /// the transactions that are still open at the local start are known. The caller holds the files' lock
-    /// and the `Appender`.
+    /// the transactions that are still open at the local start are known.
     pub(crate) fn truncate_history(
         &self,
         offset: Offset,
         producers: Option<Producers>,
         keep_files: bool,
     ) -> Result<(), LogError> {
-        self.truncate_locked(self.local_start_offset(), keep_files)?;
+        self.truncate(self.local_start_offset(), keep_files)?;
         let mut history = {
             let state = self.state.read();
             let epochs = state.epochs.clone();
@@ -258,8 +257,7 @@ impl Log {
     }
 
     /// Moves a log without local records to the end of `history`. Writing the manifest is the commit
-    /// point: a log without segments opens at its manifest's local start. The caller holds the files' lock
-    /// and the `Appender`.
+    /// point: a log without segments opens at its manifest's local start.
     fn restart_with(&self, history: History) -> Result<(), LogError> {
         let History { start, end, epochs, producers, incarnation, .. } = history;
         assert!(start <= end, "a history must not end before its start");
@@ -293,13 +291,13 @@ impl Log {
             state.epochs = epochs;
             state.producers = producers;
             state.undo = Undo::new(end);
-            self.charge_producers(&state.producers);
+            self.producer_charges.charge_unowned(&state.producers);
             std::mem::replace(&mut state.segments, vec![Arc::clone(&segment)])
         };
-        self.epochs_dirty.store(true, Ordering::Release);
+        self.epoch_checkpoint.mark_dirty();
         // Otherwise a replay after a crash could write the former batches again.
         disk.discard_journaled(&self.name, ALL_SEGMENTS, || Ok(()))?;
-        self.lower_checkpoints(start)?;
+        disk.lower_checkpoints(&self.key, start)?;
         disk.lower(&disk.recovery_points, &self.key, Offset::ZERO)?;
         disk.lower(&disk.log_starts, &self.key, start)?;
         old.iter().try_for_each(|old| old.remove_files(disk))?;
@@ -311,7 +309,7 @@ impl Log {
             None => sync()?,
         }
         self.manifest.write(disk, name, || manifest)?;
-        self.remove_snapshots(|at| at != end || snapshot.is_none())?;
+        self.snapshots.remove(|at| at != end || snapshot.is_none())?;
         segment.file(disk, Kind::Log)?;
         self.dir_changes.add();
         // Readers of the snapshot start again, because it may not have existed yet.

@@ -9,6 +9,7 @@
 mod files;
 pub(super) mod header;
 pub(super) mod index;
+pub(super) mod list;
 pub(super) mod lookup;
 pub(super) mod positions;
 mod reattach;

@@ -6,7 +6,7 @@
 
 use std::{
     io::{self, IoSlice},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 
@@ -46,8 +46,8 @@ impl Log {
         let _buffers = (self.flusher(), disk.buffering.switching.lock());
         self.check_open()?;
         // The whole directory may be an older copy, so the next flush rewrites its small files.
-        self.note_summaries_changed();
-        self.epochs_dirty.store(true, Ordering::Release);
+        self.manifest.mark_stale();
+        self.epoch_checkpoint.mark_dirty();
         segments_from(Offset::ZERO).iter().try_for_each(|segment| segment.reattach(disk))
     }
 }

@@ -56,11 +56,11 @@ fn records_from_before_the_upgrade_expire_by_their_timestamps_on_every_replica()
     let untracked = LogConfig { tracks_arrivals: false, ..(*tracking()).clone() };
     let leader = create(&directories[0], Arc::new(untracked));
     backfill(&leader, NOW_MS);
-    assert!(leader.arrivals().is_empty());
+    assert!(leader.arrivals().local().is_empty());
     leader.set_config(tracking());
     backfill(&leader, NOW_MS);
     let follower = create(&directories[1], tracking());
-    follower.adopt_arrivals(leader.arrivals());
+    follower.arrivals().adopt(leader.arrivals().local());
     replicate(&follower, NOW_MS + HOUR_MS);
     replicate(&follower, NOW_MS + HOUR_MS);
     for log in [leader, follower] {
@@ -77,16 +77,16 @@ fn a_crash_delays_only_the_times_that_were_not_stored() {
     backfill(&log, NOW_MS);
     assert_eq!(start_at(&log, NOW_MS + HOUR_MS), 0);
     log.set_config(Arc::new(LogConfig { segment_bytes: 4096, ..(*tracking()).clone() }));
-    let stored = log.arrivals();
+    let stored = log.arrivals().local();
     backfill(&log, NOW_MS + 2 * HOUR_MS);
     log.flush().unwrap();
-    let leaders = log.arrivals();
+    let leaders = log.arrivals().local();
 
     let (_directory, log) = after_crash(&dir, NOW_MS + 5 * HOUR_MS);
-    assert_eq!(log.arrivals().slice(Offset(0)..Offset(1)), stored);
-    assert!(log.arrivals().latest_ms(Offset(1)..Offset(2)) >= Some(NOW_MS + 2 * HOUR_MS));
-    log.adopt_arrivals(leaders.clone());
-    assert_eq!(log.arrivals(), leaders);
+    assert_eq!(log.arrivals().local().slice(Offset(0)..Offset(1)), stored);
+    assert!(log.arrivals().local().latest_ms(Offset(1)..Offset(2)) >= Some(NOW_MS + 2 * HOUR_MS));
+    log.arrivals().adopt(leaders.clone());
+    assert_eq!(log.arrivals().local(), leaders);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn records_that_replace_truncated_ones_do_not_get_their_time() {
     log.truncate_to(Offset(1)).unwrap();
     backfill(&log, NOW_MS + HOUR_MS);
     log.flush().unwrap();
-    assert_eq!(log.arrivals().latest_ms(Offset(1)..Offset(2)), Some(NOW_MS + HOUR_MS));
+    assert_eq!(log.arrivals().local().latest_ms(Offset(1)..Offset(2)), Some(NOW_MS + HOUR_MS));
     let (_directory, log) = after_crash(&dir, NOW_MS + HOUR_MS);
     assert_eq!(start_at(&log, NOW_MS + DAY_MS + 1), 1);
 }
@@ -112,9 +112,9 @@ fn a_move_to_another_directory_keeps_the_times() {
     backfill(&log, NOW_MS + 5);
     let later_ms = NOW_MS + 9 * HOUR_MS;
     let future = to.begin_future(&log, tracking(), later_ms).unwrap();
-    let expected = log.arrivals();
+    let expected = log.arrivals().local();
     let moved = swap((&log, &from), (&future, &to), later_ms, |_| {}).unwrap();
-    assert_eq!(moved.arrivals(), expected);
+    assert_eq!(moved.arrivals().local(), expected);
 }
 
 #[test]

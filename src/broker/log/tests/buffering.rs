@@ -43,9 +43,9 @@ fn small_appends_are_readable_and_durable_before_one_write_stores_them_all() {
     assert_eq!(read_all(&replayed), records);
 
     let writes = dir.operations(SimOperation::Write);
-    log.write_buffer().unwrap();
+    log.segments().write_buffer().unwrap();
     assert_eq!(dir.operations(SimOperation::Write), writes + 1);
-    assert_eq!((file_bytes(&dir), read_all(&log)), (log.size_bytes(), records));
+    assert_eq!((file_bytes(&dir), read_all(&log)), (log.segments().size_bytes(), records));
 }
 
 #[test]
@@ -80,12 +80,12 @@ fn only_a_busy_directory_buffers_and_only_appends_that_a_flush_follows() {
         change.inspect(|buffers| directory.set_buffering(*buffers).unwrap())
     };
     assert_eq!([after(100), after(99), after(99)], [None, Some(false), None]);
-    assert_eq!(file_bytes(&dir), log.size_bytes());
+    assert_eq!(file_bytes(&dir), log.segments().size_bytes());
     assert_eq!([after(100), after(100)], [Some(true), None]);
-    assert!(file_bytes(&dir) < log.size_bytes());
+    assert!(file_bytes(&dir) < log.segments().size_bytes());
     log.set_flushes_each_append(false);
     append(&log, b"a");
-    assert_eq!(file_bytes(&dir), log.size_bytes());
+    assert_eq!(file_bytes(&dir), log.segments().size_bytes());
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn a_response_uses_sendfile_only_for_batches_that_are_in_the_file() {
     let both = slice(Offset(2));
     let mut bytes = vec![0; both.len_bytes() as usize];
     assert!(both.descriptor().is_none() && both.read_cached_at(0, &mut bytes));
-    log.write_buffer().unwrap();
+    log.segments().write_buffer().unwrap();
     assert_eq!(bytes, std::fs::read(root.path().join(SEGMENT)).unwrap());
 }
 
@@ -180,7 +180,9 @@ fn damage_to_a_segment_with_a_buffer_is_noticed_and_repaired() {
         }
         let is_read =
             (0..END.0).all(|at| at < replica.log.log_end_offset().0 && replica.batch(at).is_ok());
-        assert!(!is_read && (replica.log.is_damaged() || replica.log.lost_tail().is_some()));
+        assert!(
+            !is_read && (replica.log.segments().is_damaged() || replica.log.lost_tail().is_some())
+        );
         replica.heal(&peer);
     }
 }

@@ -72,8 +72,8 @@ fn batches(slice: &FileSlice) -> Vec<ottla_core::protocol::batch::Batch> {
 
 fn begin(log: &Arc<Log>, now_ms: i64, max_map_bytes: usize) -> Compaction {
     let end = log.log_end_offset();
-    let stable_offset = log.first_unstable_offset(end).unwrap_or(end);
-    log.begin_compaction(Compact { now_ms, stable_offset, max_map_bytes }).unwrap()
+    let stable_offset = log.producers().first_unstable_offset(end).unwrap_or(end);
+    Compaction::begin(log, Compact { now_ms, stable_offset, max_map_bytes }).unwrap()
 }
 
 fn finish(mut compaction: Compaction) -> Result<Compacted, CompactError> {
@@ -175,7 +175,7 @@ impl World {
     }
 
     fn sequence(&self, id: i64) -> i32 {
-        let active = self.log.active_producers();
+        let active = self.log.producers().active();
         let held = active.iter().find(|producer| producer.producer_id.0 == id);
         held.map_or(0, |producer| producer.last_sequence + 1)
     }
@@ -210,7 +210,7 @@ impl World {
                 compact(&self.log, self.now_ms, *max_map_bytes);
             }
             Step::CompactWithoutSpaceFor { segment } => {
-                let index = segment % self.log.segment_count();
+                let index = segment % self.log.segments().count();
                 let base = self.log.state.read().segments[index].base;
                 let path_contains = format!("{:020}.log.cleaned", base.0);
                 let (operation, errno) = (SimOperation::Write, full::ENOSPC);
@@ -303,7 +303,7 @@ impl World {
             assert!(keys.insert(*key), "a key is twice in what is clean");
             assert!(!data[offset].1, "data of an aborted transaction is left in what is clean");
         }
-        let before = self.log.active_producers();
+        let before = self.log.producers().active();
         assert_eq!(replayed(&self.log).active(), before, "the producers are not a replay");
     }
 }
@@ -364,7 +364,7 @@ fn a_distrusted_clock_neither_sets_nor_passes_the_horizon_of_a_marker() {
     log.append(&[keyed(&[(1, Some(vec![1]))], Some((TRANSACTIONAL, 0)), 0)], client()).unwrap();
     let how = Append { origin: Origin::Coordinator, ..client() };
     log.append(&[marker(TRANSACTIONAL, false)], how).unwrap();
-    log.expire_producers(i64::MAX);
+    log.producers().expire(i64::MAX);
     let has_marker_after = |now_ms, is_trusted| {
         push_out(&log);
         let mut compaction = begin(&log, now_ms, 1 << 20);
@@ -425,7 +425,7 @@ fn what_took_the_place_of_a_cut_record_is_kept() {
     let directory = directory(&SimDir::new());
     let log = create(&directory, config());
     let fill = |keys: &mut dyn Iterator<Item = u8>, value| {
-        while log.segment_count() == 1 {
+        while log.segments().count() == 1 {
             let row = (keys.next().unwrap(), Some(vec![value; 100]));
             log.append(&[keyed(&[row], None, 0)], client()).unwrap();
         }
@@ -461,7 +461,7 @@ fn a_log_is_compacted_once_at_a_time_and_a_compaction_may_be_given_up() {
     let before = rows(&log);
     let mut compaction = begin(&log, NOW_MS, 1 << 20);
     let how = Compact { now_ms: NOW_MS, stable_offset: Offset(9), max_map_bytes: 1 };
-    assert!(log.begin_compaction(how).is_none());
+    assert!(Compaction::begin(&log, how).is_none());
     while files(&dir, ".cleaned").is_empty() {
         assert_eq!(compaction.step().unwrap().done, None);
     }
@@ -520,7 +520,7 @@ fn a_full_disk_compacts_the_segments_after_one_that_does_not_fit() {
     dir.set_capacity(Some(full::used_bytes(&dir) + 1_300_000));
     directory.poll_space(Some(12 << 20));
     let done = compact(&log, NOW_MS, 1 << 20);
-    assert!(log.size_bytes() < 6 << 20, "{done:?}");
+    assert!(log.segments().size_bytes() < 6 << 20, "{done:?}");
     assert_eq!((done.clean_to, of_deleted_key()), (Offset::ZERO, 2));
 
     // The tombstone's retention starts only when the older record is gone.
@@ -615,12 +615,12 @@ fn compaction_reports_damage_and_rewrites_nothing() {
         (0..3).for_each(|key| overwrite(&log, key));
         log.flush().unwrap();
         let base = log.state.read().segments[1].base;
-        let size = log.size_bytes();
+        let size = log.segments().size_bytes();
         dir.corrupt(&format!("t-0/{:020}.log", base.0), position, 2);
         finish(begin(&log, NOW_MS, max_map_bytes)).unwrap_err();
-        assert_eq!(log.damaged_ranges()[0].offsets.start, base);
+        assert_eq!(log.segments().damaged_ranges()[0].offsets.start, base);
         assert_eq!(log.dirtiness(NOW_MS, log.log_end_offset()), None);
-        assert_eq!((log.size_bytes(), log.is_offline()), (size, false));
+        assert_eq!((log.segments().size_bytes(), log.is_offline()), (size, false));
     }
 }
 
@@ -643,15 +643,15 @@ fn a_patch_may_come_from_a_replica_that_has_compacted_more_or_less() {
         };
         dirs[0].remove("t-0/00000000000000000000.log");
         let log = reopen();
-        let range = log.damaged_ranges().remove(0).offsets;
-        let mut patch = log.begin_patch(range, NOW_MS).unwrap();
+        let range = log.segments().damaged_ranges().remove(0).offsets;
+        let mut patch = Patch::begin(&log, range, NOW_MS).unwrap();
         // The source has nothing for the end of the range if it has merged its segments.
         let slice = logs[1].read(Offset(0), patch.missing().end.plus(-1), 1 << 20, true).unwrap();
         let copied: Vec<_> = batches(&slice.unwrap()).iter().map(|it| it.bytes().clone()).collect();
         patch.append(&copied).unwrap();
         patch.commit().unwrap();
         let log = reopen();
-        assert_eq!((log.is_damaged(), log.clean_to()), (false, Offset(0)));
+        assert_eq!((log.segments().is_damaged(), log.clean_to()), (false, Offset(0)));
         assert_eq!(latest(&log), latest(&logs[1]));
     }
 }

@@ -23,7 +23,7 @@ fn try_start(dir: &SimDir) -> Option<LogDirectory> {
         let sole = Redundancy::Sole { flushes_each_append: true };
         directory.load_without_expiry(&name, small(), sole, NOW_MS).ok()?;
     }
-    directory.finish_claims().ok()?;
+    directory.ownership().finish_claims().ok()?;
     directory.record_incarnation(Uuid::nil(), Some(EPOCH)).ok()?;
     Some(directory)
 }
@@ -39,7 +39,7 @@ fn contents(directory: &LogDirectory) -> Vec<Records> {
 fn written(is_clean: bool) -> (SimDir, Vec<Records>) {
     let dir = SimDir::new();
     let directory = directory(&dir);
-    directory.set_meta(META).unwrap();
+    directory.ownership().set_meta(META).unwrap();
     directory.set_broker_epoch(EPOCH);
     directory.enable_journal(1 << 20, 1).unwrap();
     let logs = [0, 1].map(PartitionIndex);
@@ -78,7 +78,7 @@ fn opening_keeps_the_old_layout() {
         dir.revert_to_old_layout();
         let before = dir.backup();
         let directory = directory(&dir);
-        directory.set_meta(META).unwrap();
+        directory.ownership().set_meta(META).unwrap();
         directory.suspect_rollback().unwrap();
         assert_eq!(directory.clean_broker_epoch(), is_clean.then_some(EPOCH));
         for (path, _) in dir.backup().files() {

@@ -103,7 +103,7 @@ impl World {
             }
             Step::Elect => {
                 self.model.epoch += 1;
-                self.log.assign_epoch(LeaderEpoch(self.model.epoch));
+                self.log.epochs().assign(LeaderEpoch(self.model.epoch));
             }
             Step::CheckpointEpochs => self.log.checkpoint_epochs().unwrap(),
             Step::Flush => {
@@ -129,7 +129,7 @@ impl World {
                 self.reopen();
             }
             Step::Kill => {
-                let was_buffering = self.directory.take().unwrap().is_buffering();
+                let was_buffering = self.directory.take().unwrap().buffering().is_on();
                 self.dir.kill();
                 let before = self.model.records.len();
                 self.reopen();
@@ -148,8 +148,8 @@ impl World {
     fn flush_buffered(&mut self, crash_seed: Option<u64>) {
         let directory = self.directory.as_ref().unwrap();
         directory.enable_journal(32 << 10, 1).unwrap();
-        directory.set_buffer_memory(u64::MAX);
-        self.log.set_unread(true);
+        directory.buffering().set_memory(u64::MAX);
+        self.log.page_cache().set_unread(true);
         set_buffering(directory, &self.log, true).unwrap();
         let Some(seed) = crash_seed else { return self.step(&Step::Flush) };
         let path_contains = self.log.state.read().active().path(segment::Kind::Log);
@@ -240,7 +240,7 @@ impl World {
         }
         // A snapshot does not keep the old timestamps that are written under pressure.
         if self.pressure.is_none() {
-            let before = self.log.active_producers();
+            let before = self.log.producers().active();
             assert_eq!(replayed(&self.log).active(), before, "the producers are not a replay");
         }
     }

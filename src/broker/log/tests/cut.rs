@@ -14,10 +14,10 @@ fn an_epoch_without_records_goes_with_a_cut_at_the_end() {
     let directory = directory(&SimDir::new());
     let log = create(&directory, small());
     log.append(&[batch(&[b"a".to_vec()], None)], client()).unwrap();
-    log.assign_epoch(LeaderEpoch(5));
-    assert_eq!(log.latest_epoch(), Some(LeaderEpoch(5)));
+    log.epochs().assign(LeaderEpoch(5));
+    assert_eq!(log.epochs().latest(), Some(LeaderEpoch(5)));
     log.truncate_to(Offset(1)).unwrap();
-    assert_eq!(log.latest_epoch(), Some(LeaderEpoch(1)));
+    assert_eq!(log.epochs().latest(), Some(LeaderEpoch(1)));
     assert_eq!(log.log_end_offset(), Offset(1));
 }
 
@@ -55,7 +55,7 @@ fn a_flush_goes_on_where_retention_takes_what_it_syncs() {
         }
     };
     append(&log, 20);
-    let (before, end) = (log.segment_count(), log.log_end_offset());
+    let (before, end) = (log.segments().count(), log.log_end_offset());
     assert!(before > 2);
     let retain = {
         let log = Arc::clone(&log);
@@ -86,7 +86,7 @@ fn a_deleted_log_leaves_the_files_of_its_successor_alone() {
     for _ in 0..20 {
         former.append(&[batch(&[vec![1; 500]], None)], client()).unwrap();
     }
-    assert!(former.segment_count() > 2);
+    assert!(former.segments().count() > 2);
     directory.delete("t", PartitionIndex(0)).unwrap();
     let id = TopicId(uuid::Uuid::from_u128(8));
     let log = directory.create("t", PartitionIndex(0), id, small(), NOW_MS).unwrap();
@@ -157,13 +157,13 @@ fn checkpoints_beside_a_cut_do_not_call_flushed_what_goes() {
         let (directory, log, seen) = (Arc::clone(&directory), Arc::clone(&log), Arc::clone(&seen));
         move || {
             directory.checkpoint().unwrap();
-            *seen.lock() = Some((log.log_end_offset(), log.size_bytes()));
+            *seen.lock() = Some((log.log_end_offset(), log.segments().size_bytes()));
         }
     };
     *hooked.before_truncation.lock() = Some(Box::new(look));
     log.truncate_to(Offset(5)).unwrap();
     // Whoever reads meanwhile must not come upon what is being cut.
-    assert_eq!(seen.lock().take(), Some((Offset(5), log.size_bytes())));
+    assert_eq!(seen.lock().take(), Some((Offset(5), log.segments().size_bytes())));
     drop((log, directory));
     hooked.dir.kill();
     let (log, _) = super::directory(&hooked.dir).load("t-0", small(), NOW_MS).unwrap();
@@ -196,7 +196,7 @@ fn a_log_that_starts_over_may_end_at_any_moment() {
         hooked.dir.crash(seed);
         let (log, _) = super::directory(&hooked.dir).load("t-0", small(), NOW_MS).unwrap();
         assert!(log.log_end_offset() <= Offset(500));
-        assert!(!log.is_damaged() && log.lost_tail().is_none());
+        assert!(!log.segments().is_damaged() && log.lost_tail().is_none());
     }
 }
 

@@ -90,7 +90,7 @@ impl Replica {
     }
 
     pub(super) fn damaged(&self) -> Vec<Range<Offset>> {
-        self.log.damaged_ranges().into_iter().map(|range| range.offsets).collect()
+        self.log.segments().damaged_ranges().into_iter().map(|range| range.offsets).collect()
     }
 
     pub(super) fn batch(&self, offset: i64) -> Result<Bytes, LogError> {
@@ -116,14 +116,16 @@ impl Replica {
     pub(super) fn heal(&self, peer: &Self) -> usize {
         let (log, mut copied) = (&self.log, 0);
         for at in log.log_start_offset().0..log.log_end_offset().0 {
-            assert_eq!(log.epoch_at(Offset(at)), peer.log.epoch_at(Offset(at)), "at {at}");
+            assert_eq!(log.epochs().at(Offset(at)), peer.log.epochs().at(Offset(at)), "at {at}");
             match self.batch(at) {
                 Ok(batch) => assert_eq!(batch, peer.batch(at).unwrap()),
-                Err(error) => assert!(log.damage_at(Offset(at)).is_some(), "at {at}: {error}"),
+                Err(error) => {
+                    assert!(log.segments().damage_at(Offset(at)).is_some(), "at {at}: {error}")
+                }
             }
         }
         for range in self.damaged() {
-            let mut patch = log.begin_patch(range, NOW_MS).unwrap();
+            let mut patch = Patch::begin(log, range, NOW_MS).unwrap();
             let batches = peer.batches(patch.missing());
             copied += batches.len();
             patch.append(&batches).unwrap();
@@ -141,12 +143,13 @@ impl Replica {
     pub(super) fn assert_equals(&self, peer: &Self) {
         let view = |log: &Log| {
             let end = log.log_end_offset();
-            let producers = log.active_producers().into_iter();
+            let producers = log.producers().active().into_iter();
             let producers: Vec<_> =
                 producers.map(|it| (it.last_sequence, it.txn_first_offset)).collect();
             let aborted = log.aborted_transactions(log.log_start_offset(), end).unwrap();
-            let state = (log.leader_epochs(), log.first_unstable_offset(end), log.topic_id());
-            (log.damaged_ranges(), log.lost_tail(), state, producers, aborted)
+            let state =
+                (log.epochs().all(), log.producers().first_unstable_offset(end), log.topic_id());
+            (log.segments().damaged_ranges(), log.lost_tail(), state, producers, aborted)
         };
         assert_eq!(view(&self.log), view(&peer.log));
         assert!(read_all(&self.log) == read_all(&peer.log), "the records differ");
@@ -337,7 +340,7 @@ fn a_read_error_that_hides_no_batch_is_no_lost_tail() {
     let path = file(Offset::ZERO, ".log");
     let replica = replica.restart(Stop::Kill, |dir| dir.fail_reads(&path, 9_000..9_001));
     assert_eq!((replica.log.log_end_offset(), replica.log.lost_tail()), (Offset(1), None));
-    assert!(replica.log.is_damaged());
+    assert!(replica.log.segments().is_damaged());
 }
 
 #[test]
@@ -380,13 +383,13 @@ fn a_log_of_the_old_layout_adopts_a_manifest_and_gets_its_epochs_back() {
 fn the_scrub_rewrites_small_files() {
     let replica = Replica::filled();
     let (dir, before) = (&replica.dir, replica.dir.backup());
-    replica.log.scrub_files().unwrap();
+    replica.log.lock_files().scrub().unwrap();
     assert_undamaged(&replica.directory);
     let snapshot = file(replica.bases()[2], ".snapshot");
     let files = ["t-0/leader-epoch-checkpoint", "t-0/partition.metadata", &snapshot];
     files.iter().chain(&["t-0/ottla-manifest"]).for_each(|path| dir.corrupt(path, 10, 1));
     assert_eq!(manifest::inspect(dir, "t-0", false).1.len(), 1);
-    replica.log.scrub_files().unwrap();
+    replica.log.lock_files().scrub().unwrap();
     assert_eq!(replica.directory.rebuilt_files(), 4);
     assert!(manifest::inspect(dir, "t-0", false).1.is_empty());
     for path in files {
@@ -440,7 +443,7 @@ fn the_oldest_segment_is_missed_without_the_manifest_and_its_stamp() {
             });
             assert_eq!(replica.log.log_start_offset(), start);
             for range in replica.damaged() {
-                let mut patch = replica.log.begin_patch(range, NOW_MS).unwrap();
+                let mut patch = Patch::begin(&replica.log, range, NOW_MS).unwrap();
                 patch.append(&peer.batches(patch.missing())).unwrap();
                 patch.commit().unwrap();
             }
@@ -461,7 +464,7 @@ fn a_log_that_started_over_misses_nothing() {
 #[test]
 fn a_directory_that_is_removed_from_an_open_log_affects_no_other_log() {
     let (peer, replica) = (Replica::peer(), Replica::open(&SimDir::new()));
-    replica.directory.set_meta(root_files::META).unwrap();
+    replica.directory.ownership().set_meta(root_files::META).unwrap();
     replica.fill(0..30);
     replica.dir.remove("t-0");
     // The segments that are still open are restored without a peer.
@@ -469,14 +472,14 @@ fn a_directory_that_is_removed_from_an_open_log_affects_no_other_log() {
     replica.fill(30..END.0);
     let directory = &replica.directory;
     Scrub::begin(directory).step(directory, u64::MAX, NOW_MS).unwrap();
-    assert!(replica.log.damage_at(Offset::ZERO).is_some());
+    assert!(replica.log.segments().damage_at(Offset::ZERO).is_some());
     replica.heal(&peer);
 
     let replica = replica.restart(Stop::PowerCut, |_| {});
     replica.assert_equals(&peer);
     replica.dir.remove("t-0");
     replica.directory.delete("t", PartitionIndex(0)).unwrap();
-    assert_eq!(replica.directory.sweep().unwrap(), 1);
+    assert_eq!(replica.directory.ownership().sweep().unwrap(), 1);
     assert!(replica.dir.list("t-0").is_err());
 }
 
@@ -495,7 +498,7 @@ fn a_segment_of_another_log_is_not_served() {
     let own = own.restart(Stop::Clean, |dir| dir.restore(&other.dir.backup(), &file(base, ".log")));
     own.batch(base.0).unwrap_err();
     let range = own.damaged().remove(0);
-    assert_eq!(own.log.begin_patch(range.clone(), NOW_MS).unwrap().missing(), range);
+    assert_eq!(Patch::begin(&own.log, range.clone(), NOW_MS).unwrap().missing(), range);
 }
 
 /// Copies a backup over the log, which keeps its newer files.
@@ -523,5 +526,5 @@ fn a_backup_that_is_copied_over_a_log_supplies_no_epochs_for_later_offsets() {
 fn the_segments_of_a_backup_that_is_copied_over_a_compacted_log_are_replaced() {
     let replica = overlaid(true);
     let range = Offset::ZERO..replica.bases()[1];
-    assert_eq!(replica.log.begin_patch(range.clone(), NOW_MS).unwrap().missing(), range);
+    assert_eq!(Patch::begin(&replica.log, range.clone(), NOW_MS).unwrap().missing(), range);
 }

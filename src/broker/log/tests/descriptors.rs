@@ -49,10 +49,10 @@ fn exercise([first, second]: &[SimDir; 2]) -> Vec<(Offset, Vec<u8>)> {
     assert!(log.batch_for_timestamp(NOW_MS, Offset::ZERO).unwrap().is_some());
 
     let how = Compact { now_ms: NOW_MS, stable_offset: Offset(75), max_map_bytes: 1 << 20 };
-    let size_before = log.size_bytes();
-    let mut compaction = log.begin_compaction(how).unwrap();
+    let size_before = log.segments().size_bytes();
+    let mut compaction = Compaction::begin(&log, how).unwrap();
     while compaction.step().unwrap().done.is_none() {}
-    assert!(log.size_bytes() < size_before);
+    assert!(log.segments().size_bytes() < size_before);
     from.checkpoint().unwrap();
     let records = read_all(&log);
     drop((compaction, log, from));
@@ -69,7 +69,7 @@ fn exercise([first, second]: &[SimDir; 2]) -> Vec<(Offset, Vec<u8>)> {
     let other = from.create("other", INDEX, TopicId::NONE, Arc::clone(&config), NOW_MS).unwrap();
     other.truncate_fully_and_start_at(Offset(5)).unwrap();
     from.delete("other", INDEX).unwrap();
-    assert_eq!(from.sweep().unwrap(), 2);
+    assert_eq!(from.ownership().sweep().unwrap(), 2);
     for directory in [&from, &to] {
         directory.close().unwrap();
         assert!(directory.failure().is_none());
@@ -138,7 +138,7 @@ fn an_unpinned_slice_never_reads_the_log_that_replaced_its_own() {
     let directory = directory(&dir);
     let old = slices(&directory, 2);
     directory.delete_all(&[("t", PartitionIndex(0)), ("t", PartitionIndex(1))]).unwrap();
-    directory.sweep().unwrap();
+    directory.ownership().sweep().unwrap();
     drop(slices(&directory, 2));
     assert_eq!(value_of(&old[0]).unwrap(), vec![0; 10]);
     assert_eq!(value_of(&old[1]).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);

@@ -25,7 +25,7 @@ fn copy_until(end: i64) -> StoredCopy {
 }
 
 pub(super) fn evict(log: &Log, end: Offset) -> Result<u64, LogError> {
-    let last_epoch = log.epoch_at(end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
+    let last_epoch = log.epochs().at(end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
     log.evict(StoredCopy { end, last_epoch, incarnation: 3 }, None, end, NOW_MS)
 }
 
@@ -59,15 +59,22 @@ fn offsets(log: &Log) -> [i64; 3] {
 fn assert_complete(log: &Log) {
     let [start, local_start, end] = offsets(log);
     for offset in start..end {
-        assert_eq!(log.epoch_at(Offset(offset)), Some(LeaderEpoch(offset as i32 / 5)), "{offset}");
-        assert!(log.is_duplicate(&Header::parse(&batch_at(offset)).unwrap()), "{offset}");
+        assert_eq!(
+            log.epochs().at(Offset(offset)),
+            Some(LeaderEpoch(offset as i32 / 5)),
+            "{offset}"
+        );
+        assert!(
+            log.producers().is_duplicate(&Header::parse(&batch_at(offset)).unwrap()),
+            "{offset}"
+        );
         let read = log.read(Offset(offset), Offset(end), 1, true);
         match read.map_err(|error| error.evicted()) {
             Ok(slice) => assert!(offset >= local_start && slice.is_some()),
             Err(evicted) => assert_eq!(evicted.unwrap().local_start, Offset(local_start)),
         }
     }
-    assert_eq!(log.evicted_incarnation(), (start < local_start).then_some(3));
+    assert_eq!(log.evicted().incarnation(), (start < local_start).then_some(3));
 }
 
 /// Fails `change` at each of its writes and syncs, crashes, and checks the recovered log.
@@ -91,7 +98,7 @@ fn crash_within(
                 dir.crash(attempt.into());
             }
             let (directory, log) = reopen(&dir);
-            assert_eq!((log.damaged_ranges(), log.lost_tail()), (Vec::new(), None));
+            assert_eq!((log.segments().damaged_ranges(), log.lost_tail()), (Vec::new(), None));
             assert_eq!(directory.quarantined_bytes(), 0);
             check(&log, is_done);
             if is_done {
@@ -110,7 +117,7 @@ fn the_estimate_of_free_space_includes_an_eviction_immediately() {
     fill(&log, 20);
     log.flush().unwrap();
     directory.poll_space(Some(0));
-    let free_bytes = || directory.volume_bytes().unwrap().1;
+    let free_bytes = || directory.volume().total_and_free_bytes().unwrap().1;
     let free_bytes_before = free_bytes();
 
     let evicted_bytes = evict(&log, Offset(14)).unwrap();
@@ -126,7 +133,7 @@ fn evicted_offsets_are_neither_deleted_nor_readable() {
     let deleted = log.read(Offset(1), Offset(20), 1, true).unwrap_err();
     assert!(matches!(deleted, LogError::OffsetOutOfRange { .. }) && !log.is_offline());
     let size = batch_at(0).len() as u64;
-    assert_eq!(log.bytes_from(Offset(2)), 8 * size);
+    assert_eq!(log.segments().bytes_from(Offset(2)), 8 * size);
     let first = LocalSegment {
         offsets: Offset(12)..Offset(16),
         size_bytes: 4 * size,
@@ -135,7 +142,7 @@ fn evicted_offsets_are_neither_deleted_nor_readable() {
         retention_start_ms: Some(NOW_MS),
         is_damaged: false,
     };
-    assert_eq!(log.local_segments(NOW_MS + 9)[0], first);
+    assert_eq!(log.segments().describe(NOW_MS + 9)[0], first);
 }
 
 #[test]
@@ -147,8 +154,8 @@ fn only_a_matching_current_copy_of_committed_records_allows_eviction() {
     assert_eq!(evict(copy_until(21), 21) + evict(copy_until(20), 15), 0);
     evict(StoredCopy { incarnation: 4, ..copy_until(20) }, 20);
     // The active segment was rolled, and the earlier incarnation's records are deleted.
-    assert_eq!((offsets(&log), log.size_bytes()), ([12, 20, 20], 0));
-    assert!(!log.forget_copies_before(4) && log.forget_copies_before(5));
+    assert_eq!((offsets(&log), log.segments().size_bytes()), ([12, 20, 20], 0));
+    assert!(!log.evicted().forget_copies_before(4) && log.evicted().forget_copies_before(5));
     assert_eq!(offsets(&log), [20, 20, 20]);
     fill(&log, 25);
     assert_eq!(evict(StoredCopy { incarnation: 4, ..copy_until(25) }, 25), 0);
@@ -171,7 +178,7 @@ fn a_lost_checkpoint_or_manifest_does_not_delete_evicted_offsets() {
             }
         }
         let (_directory, log) = reopen(&dir);
-        assert_eq!((offsets(&log), log.is_damaged()), ([6, 12, 20], false), "{lost:?}");
+        assert_eq!((offsets(&log), log.segments().is_damaged()), ([6, 12, 20], false), "{lost:?}");
         assert_complete(&log);
     }
 }
@@ -182,10 +189,10 @@ fn a_lost_segment_is_damage_that_eviction_can_pass() {
     evicted(&dir).0.close().unwrap();
     dir.remove("t-0/00000000000000000012.log");
     let (_directory, log) = reopen(&dir);
-    assert_eq!(log.damaged_ranges()[0].offsets, Offset(12)..Offset(16));
-    assert!(log.damage_at(Offset(11)).is_none());
+    assert_eq!(log.segments().damaged_ranges()[0].offsets, Offset(12)..Offset(16));
+    assert!(log.segments().damage_at(Offset(11)).is_none());
     evict(&log, Offset(16)).unwrap();
-    assert_eq!((offsets(&log), log.is_damaged()), ([2, 16, 20], false));
+    assert_eq!((offsets(&log), log.segments().is_damaged()), ([2, 16, 20], false));
     assert_complete(&log);
 }
 
@@ -221,7 +228,7 @@ fn a_crash_during_truncation_keeps_the_earlier_offsets() {
             let [start, _, end] = offsets(log);
             assert!(start <= 2 && end >= to && (!is_done || offsets(log) == expected));
             assert_complete(log);
-            assert!(log.producer(ProducerId(end)).is_none());
+            assert!(log.producers().find(ProducerId(end)).is_none());
         };
         crash_within(evicted, |log| log.truncate_to(Offset(to)), check);
     }
@@ -326,6 +333,6 @@ fn the_age_of_evicted_records_survives_a_crash_until_an_eviction_does_not_know_i
         assert!(log.evict(copy_until(end), newest_ms, Offset(20), NOW_MS).unwrap() > 0);
         drop((directory, log));
         dir.crash(0);
-        assert_eq!(reopen(&dir).1.evicted_newest_ms(), newest_ms);
+        assert_eq!(reopen(&dir).1.evicted().newest_ms(), newest_ms);
     }
 }

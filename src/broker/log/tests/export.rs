@@ -131,7 +131,7 @@ fn damaged_and_evicted_records_are_never_exported() {
         let states = fill(&log);
         dir.corrupt("t-0/00000000000000000000.log", position, 1);
         let damaged = export(&log, &request(0, 1 << 20));
-        assert!(matches!(damaged, Err(LogError::Corrupt { .. })) && log.is_damaged());
+        assert!(matches!(damaged, Err(LogError::Corrupt { .. })) && log.segments().is_damaged());
         evict(&log, Offset(4)).unwrap();
         assert!(export(&log, &request(3, 0)).unwrap_err().evicted().is_some());
         assert_eq!(export(&log, &request(5, 0)).unwrap().unwrap().producers, states[5]);

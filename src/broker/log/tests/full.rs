@@ -166,11 +166,11 @@ fn the_ballast_lets_a_directory_open_and_delete_after_another_program_fills_its_
     fill(&dir, "other-3");
     log.delete_records(Offset(40), Offset(50)).unwrap();
     directory.checkpoint().unwrap();
-    assert!(log.segment_count() < 4);
+    assert!(log.segments().count() < 4);
 
     dir.remove_file("other-1").unwrap();
     directory.poll_space(None);
-    assert_eq!(directory.shortage(), None);
+    assert_eq!(directory.volume().shortage(), None);
     assert_eq!(dir.list("ottla-ballast").unwrap().len(), 64);
 }
 
@@ -217,11 +217,11 @@ fn a_volume_that_reports_no_size_recovers_from_a_shortage() {
     dir.set_quota(Some(0));
     assert!(append(&log, vec![1; 100]).is_err_and(|error| error.is_no_space()));
     directory.poll_space(None);
-    assert!(log.is_volume_full());
+    assert!(log.volume().is_full());
     assert_eq!(directory.space_limit().unwrap().room_bytes(), 0);
     dir.set_quota(None);
     directory.poll_space(None);
-    assert_eq!(directory.shortage(), None);
+    assert_eq!(directory.volume().shortage(), None);
     assert!(directory.space_limit().unwrap().room_bytes() > 0);
     assert_eq!(append(&log, vec![1; 100]).unwrap(), Offset::ZERO);
 }
@@ -236,9 +236,9 @@ fn deleting_a_log_needs_no_space() {
     let before = used_bytes(&dir);
     dir.set_capacity(Some(0));
     directory.delete("t", PartitionIndex(0)).unwrap();
-    assert!(directory.needs_sweep());
-    assert_eq!(directory.sweep().unwrap(), 1);
-    assert!(used_bytes(&dir) + 3_000 < before && !directory.needs_sweep());
+    assert!(directory.ownership().needs_sweep());
+    assert_eq!(directory.ownership().sweep().unwrap(), 1);
+    assert!(used_bytes(&dir) + 3_000 < before && !directory.ownership().needs_sweep());
 }
 
 #[test]

@@ -121,9 +121,9 @@ impl World {
         let logs: Vec<_> =
             (0..LOGS).map(|at| log(&self.directory, at).ok()).collect::<Option<_>>()?;
         if self.follows {
-            self.directory.set_buffer_memory(u64::MAX);
+            self.directory.buffering().set_memory(u64::MAX);
         }
-        logs.iter().for_each(|log| log.set_unread(self.follows));
+        logs.iter().for_each(|log| log.page_cache().set_unread(self.follows));
         match *step {
             Step::Append(at, size) => {
                 self.written += 1;
@@ -269,7 +269,7 @@ fn a_large_append_or_a_full_journal_leaves_the_sync_to_the_segment() {
     };
     assert!(!commits(1 << 20));
     assert_eq!([commits(1), commits(1), commits(1)], [true, true, false]);
-    assert!(directory.has_retired_journal());
+    assert!(directory.journal().has_retired());
     directory.reclaim_journal().unwrap();
     assert!(commits(1));
 }

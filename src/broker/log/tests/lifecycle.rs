@@ -143,7 +143,7 @@ fn a_log_with_the_longest_name_can_be_deleted() {
     let (topic, id) = ("t".repeat(249), TopicId(uuid::Uuid::from_u128(7)));
     directory.create(&topic, PartitionIndex(0), id, small(), NOW_MS).unwrap();
     directory.delete(&topic, PartitionIndex(0)).unwrap();
-    assert_eq!(directory.sweep().unwrap(), 1);
+    assert_eq!(directory.ownership().sweep().unwrap(), 1);
 }
 
 #[test]
@@ -158,16 +158,16 @@ fn an_epoch_begins_where_the_log_ended_though_its_first_records_are_compacted() 
         let how = Append { origin: Origin::Replication, ..client() };
         log.append(&[stored.into()], how).unwrap();
     }
-    log.assign_epoch(LeaderEpoch(3));
+    log.epochs().assign(LeaderEpoch(3));
     // Else a replica that wrote more in the first epoch would keep it.
     let end = Some((LeaderEpoch(1), Offset(50)));
-    assert_eq!(log.offset_for_leader_epoch(LeaderEpoch(1)), end);
+    assert_eq!(log.epochs().end_offset(LeaderEpoch(1)), end);
     log.flush().unwrap();
     drop((log, directory));
     dir.kill();
     let (log, _) = super::directory(&dir).load("t-0", small(), NOW_MS).unwrap();
-    log.assign_epoch(LeaderEpoch(3));
-    assert_eq!(log.offset_for_leader_epoch(LeaderEpoch(1)), end);
+    log.epochs().assign(LeaderEpoch(3));
+    assert_eq!(log.epochs().end_offset(LeaderEpoch(1)), end);
 }
 
 #[test]
@@ -194,14 +194,14 @@ fn an_epoch_without_records_does_not_get_those_that_come_after_a_restart() {
         log.append(&[batch(&[vec![0]], None)], client()).unwrap();
         log.flush().unwrap();
         if is_elected {
-            log.assign_epoch(LeaderEpoch(5));
+            log.epochs().assign(LeaderEpoch(5));
         }
         directory.close().unwrap();
         drop(directory);
         directory = super::directory(&dir);
         log = directory.load("t-0", small(), NOW_MS).unwrap().0;
     }
-    assert_eq!(log.latest_epoch(), Some(client().leader_epoch));
+    assert_eq!(log.epochs().latest(), Some(client().leader_epoch));
 }
 
 #[test]
@@ -216,16 +216,16 @@ fn epochs_begin_where_they_did_after_a_crash() {
     append(1);
     // The segment that is checked after the crash begins within the second epoch.
     (0..4).for_each(|_| append(2));
-    assert_eq!(log.segment_count(), 2);
+    assert_eq!(log.segments().count(), 2);
     append(3);
     log.flush().unwrap();
     directory.checkpoint().unwrap();
-    let before = log.leader_epochs();
+    let before = log.epochs().all();
     assert_eq!(before.len(), 3);
     drop((log, directory));
     dir.kill();
     let (log, _) = super::directory(&dir).load("t-0", small(), NOW_MS).unwrap();
-    assert_eq!(log.leader_epochs(), before);
+    assert_eq!(log.epochs().all(), before);
 }
 
 /// As a follower does after a start: it cuts what a new leader has not, and gets as much instead.
@@ -286,12 +286,16 @@ fn an_aborted_transaction_is_listed_and_holds_the_last_stable_offset_until_repli
     let coordinator = Append { origin: Origin::Coordinator, ..client() };
     log.append(&[transactional(1)], client()).unwrap(); // Offset 0.
     log.append(&[transactional(2)], client()).unwrap(); // Offset 1.
-    assert_eq!(log.first_unstable_offset(Offset(2)), Some(Offset(0)));
+    assert_eq!(log.producers().first_unstable_offset(Offset(2)), Some(Offset(0)));
     log.append(&[marker(1, false)], coordinator).unwrap(); // Offset 2.
-    assert_eq!(log.first_unstable_offset(Offset(2)), Some(Offset(0)), "not replicated yet");
-    assert_eq!(log.first_unstable_offset(Offset(3)), Some(Offset(1)));
+    assert_eq!(
+        log.producers().first_unstable_offset(Offset(2)),
+        Some(Offset(0)),
+        "not replicated yet"
+    );
+    assert_eq!(log.producers().first_unstable_offset(Offset(3)), Some(Offset(1)));
     log.append(&[marker(2, true)], coordinator).unwrap(); // Offset 3.
-    assert_eq!(log.first_unstable_offset(Offset(4)), None);
+    assert_eq!(log.producers().first_unstable_offset(Offset(4)), None);
     let expected = AbortedTxn {
         producer_id: ProducerId(1),
         first_offset: Offset(0),
@@ -323,7 +327,7 @@ fn retention_and_deleted_records_move_the_start_for_good() {
     config.retention_bytes = 9000;
     log.set_config(Arc::new(config.clone()));
     assert!(log.apply_retention(NOW_MS, end).unwrap() > 0);
-    assert!(log.size_bytes() >= 9000);
+    assert!(log.segments().size_bytes() >= 9000);
     let start = log.log_start_offset();
     assert!(start > Offset(10));
     directory.close().unwrap();
@@ -390,7 +394,7 @@ fn a_timestamp_leads_to_the_first_batch_that_reaches_it() {
         assert_eq!(found.last_offset, Offset(i));
     }
     assert!(log.batch_for_timestamp(NOW_MS + 591, Offset(0)).unwrap().is_none());
-    assert_eq!(log.max_timestamp().unwrap().offset, Offset(59));
+    assert_eq!(log.segments().max_timestamp().unwrap().offset, Offset(59));
 }
 
 #[test]
@@ -401,7 +405,7 @@ fn leader_epochs_tell_where_each_ended() {
         let how = Append { leader_epoch: LeaderEpoch(epoch), ..client() };
         log.append(&[batch(&[vec![0]], None)], how).unwrap();
     }
-    let end = |epoch| log.offset_for_leader_epoch(LeaderEpoch(epoch));
+    let end = |epoch| log.epochs().end_offset(LeaderEpoch(epoch));
     assert_eq!(end(1), Some((LeaderEpoch(1), Offset(2))));
     assert_eq!(end(3), Some((LeaderEpoch(1), Offset(2))));
     assert_eq!(end(4), Some((LeaderEpoch(4), Offset(3))));
@@ -422,7 +426,7 @@ fn a_producer_of_old_records_is_known_as_long_as_it_writes() {
     let mut directory = directory(&dir);
     let log = create(&directory, small());
     log.append(&[week_old(0)], client()).unwrap();
-    log.expire_producers(NOW_MS + DAY_MS - 1);
+    log.producers().expire(NOW_MS + DAY_MS - 1);
     assert!(log.append(&[week_old(0)], client()).unwrap().duplicate);
     log.flush().unwrap();
     // Found in a snapshot, or in the log itself; and not again by mistake after a second time.
@@ -442,7 +446,7 @@ fn a_producer_of_old_records_is_known_as_long_as_it_writes() {
     drop(directory);
     let directory = super::directory(&dir);
     let (log, _) = directory.load("t-0", small(), NOW_MS + 2 * DAY_MS).unwrap();
-    assert_eq!(log.active_producers(), []);
+    assert_eq!(log.producers().active(), []);
 }
 
 #[test]
@@ -529,7 +533,7 @@ fn deleted_records_leave_the_disk_though_nothing_more_is_written() {
     log.raise_start(Offset(1));
     // On a follower, which does not know what is committed until its leader says so.
     log.apply_retention(NOW_MS, Offset::ZERO).unwrap();
-    assert_eq!((log.size_bytes(), log.log_end_offset()), (0, Offset(1)));
+    assert_eq!((log.segments().size_bytes(), log.log_end_offset()), (0, Offset(1)));
 }
 
 #[test]
@@ -543,8 +547,8 @@ fn synced_pages_are_released_only_while_a_followers_log_is_not_read() {
         dir.take_released_bytes()
     };
     assert_eq!(released_by_flush(), 0);
-    log.set_unread(true);
-    assert_eq!(released_by_flush(), log.size_bytes());
+    log.page_cache().set_unread(true);
+    assert_eq!(released_by_flush(), log.segments().size_bytes());
     read_all(&log);
     assert_eq!(released_by_flush(), 0);
 }

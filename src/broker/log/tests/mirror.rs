@@ -86,7 +86,7 @@ fn stored(log: &Log) -> Vec<Bytes> {
 
 /// Each known producer, with the first offset of its open transaction.
 fn producers(log: &Log) -> Vec<(i64, Option<i64>)> {
-    let active = log.active_producers().into_iter();
+    let active = log.producers().active().into_iter();
     active.map(|it| (it.producer_id.0, it.txn_first_offset.map(|first| first.0))).collect()
 }
 
@@ -101,7 +101,7 @@ fn open(dir: &SimDir) -> (LogDirectory, Arc<Log>) {
 
 fn mirror(dir: &SimDir) -> (LogDirectory, Arc<Log>) {
     let (directory, log) = open(dir);
-    log.prepare_mirror(&COPYING).unwrap();
+    log.prepare_mirror_with(&COPYING, None).unwrap();
     (directory, log)
 }
 
@@ -117,7 +117,7 @@ fn copied_batches_change_only_their_leader_epoch_and_fill_whole_segments() {
     let local = |batch| changed(batch, |it| it.leader_epoch = LeaderEpoch(2));
     assert_eq!(stored(&log), batches.iter().map(local).collect::<Vec<_>>());
     // Three batches fit a segment, and the one that exceeds `segment.bytes` has its own.
-    assert_eq!(log.segment_count(), 6);
+    assert_eq!(log.segments().count(), 6);
     copy_in(&log, 2, &[changed(&plain(73, 1), |it| it.max_timestamp_ms = NOW_MS)]).unwrap();
 }
 
@@ -176,7 +176,7 @@ fn large_gaps_survive_restarts_replication_and_moves() {
             assert_eq!(before(offset + 1), Some(offset));
             assert_eq!(before(offset), offsets.into_iter().rfind(|earlier| *earlier < offset));
         }
-        assert_eq!(log.max_timestamp().unwrap().offset.0, offsets[4]);
+        assert_eq!(log.segments().max_timestamp().unwrap().offset.0, offsets[4]);
     };
     let dir = SimDir::new();
     let (directory, log) = mirror(&dir);
@@ -200,7 +200,7 @@ fn large_gaps_survive_restarts_replication_and_moves() {
     let future = to.begin_future(&log, small(), NOW_MS).unwrap();
     let moved = swap((&log, &from), (&future, &to), NOW_MS, |_| {}).unwrap();
     check(&moved);
-    assert!(moved.is_prepared_for(&COPYING));
+    assert!(moved.mirror_epochs().is_prepared_for(&COPYING));
 
     moved.truncate_to(Offset(2 * FAR - 1)).unwrap();
     assert_eq!(moved.log_end_offset().0, offsets[2] + 1);
@@ -213,7 +213,7 @@ fn the_largest_timestamp_keeps_its_offset_after_a_large_gap() {
     let (directory, log) = mirror(&dir);
     copy_in(&log, 1, &[plain(FAR, 1), emptied(&plain(FAR + 1, 1))]).unwrap();
     directory.close().unwrap();
-    assert_eq!(open(&dir).1.max_timestamp().unwrap().offset, Offset(FAR));
+    assert_eq!(open(&dir).1.segments().max_timestamp().unwrap().offset, Offset(FAR));
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn a_local_producer_is_not_confused_with_a_mirrored_one() {
     assert!(matches!(aborted[..], [AbortedTxn { first_offset: Offset(2), .. }]));
     assert_eq!(producers(&log), []);
 
-    log.prepare_mirror(&writable(2)).unwrap();
+    log.prepare_mirror_with(&writable(2), None).unwrap();
     assert!(!produce(&log, 2, idempotent(1, 0)).duplicate);
     log.flush().unwrap();
     dir.crash(3);
@@ -239,13 +239,13 @@ fn a_local_producer_is_not_confused_with_a_mirrored_one() {
     assert_eq!(producers(&log), [(1, None)]);
     assert_eq!(produce(&log, 2, idempotent(1, 0)).first_offset, Offset(7));
     assert_eq!(produce(&log, 2, idempotent(2, 0)).first_offset, Offset(8));
-    assert_eq!([0, 1, 2, 3].map(|it| log.end_before_epoch(LeaderEpoch(it)).0), [0, 5, 7, 9]);
+    assert_eq!([0, 1, 2, 3].map(|it| log.epochs().end_before(LeaderEpoch(it)).0), [0, 5, 7, 9]);
 
     // Without its file the log opens with the source's producers, until the metadata is applied.
     dir.remove_file("t-0/ottla-mirror").unwrap();
     dir.kill();
     let (_directory, log) = open(&dir);
-    log.prepare_mirror(&writable(2)).unwrap();
+    log.prepare_mirror_with(&writable(2), None).unwrap();
     assert_eq!(producers(&log), [(1, None), (2, None)]);
 }
 
@@ -259,14 +259,14 @@ fn a_truncation_below_the_log_start_is_applied_once() {
         log.apply_retention(NOW_MS, Offset(end)).unwrap();
     };
     empty_at(&log, 0, 200);
-    log.prepare_mirror(&truncated(50, 1)).unwrap();
+    log.prepare_mirror_with(&truncated(50, 1), None).unwrap();
     assert_eq!((log.log_start_offset(), log.log_end_offset()), (Offset(50), Offset(50)));
     // No batch is left that shows the later epoch.
     empty_at(&log, 1, 300);
     directory.close().unwrap();
     let (_directory, log) = open(&dir);
-    assert!(log.is_prepared_for(&truncated(50, 1)));
-    log.prepare_mirror(&truncated(900, 2)).unwrap();
+    assert!(log.mirror_epochs().is_prepared_for(&truncated(50, 1)));
+    log.prepare_mirror_with(&truncated(900, 2), None).unwrap();
     assert_eq!((log.log_start_offset(), log.log_end_offset()), (Offset(300), Offset(300)));
 }
 
@@ -285,15 +285,16 @@ fn an_adoption_completes_after_a_crash_at_any_sync() {
         directory.checkpoint().unwrap();
         let (operation, path_contains) = (SimOperation::Sync, String::new());
         dir.inject(SimFault { operation, path_contains, after, errno: 5 });
-        let is_done = log.prepare_mirror(&adopted).is_ok();
+        let is_done = log.prepare_mirror_with(&adopted, None).is_ok();
         dir.crash(seed);
 
         let (_directory, log) = open(&dir);
-        assert!(!is_done || log.is_prepared_for(&adopted));
-        log.prepare_mirror(&adopted).unwrap();
+        assert!(!is_done || log.mirror_epochs().is_prepared_for(&adopted));
+        log.prepare_mirror_with(&adopted, None).unwrap();
         assert_eq!((log.log_end_offset(), producers(&log)), (Offset(5), vec![(1, Some(0))]));
         copy_in(&log, 2, &[at(5, &marker(1, false))]).unwrap();
-        log.prepare_mirror(&MirrorPartition { phase: writable(3).phase, ..adopted }).unwrap();
+        log.prepare_mirror_with(&MirrorPartition { phase: writable(3).phase, ..adopted }, None)
+            .unwrap();
         log.flush().unwrap();
         dir.crash(seed);
 
@@ -312,7 +313,7 @@ fn a_deleted_mirror_leaves_no_file() {
     let dir = SimDir::new();
     let (directory, _log) = mirror(&dir);
     directory.delete("t", PartitionIndex(0)).unwrap();
-    directory.sweep().unwrap();
+    directory.ownership().sweep().unwrap();
     assert!(dir.list("").unwrap().iter().all(|entry| !entry.is_dir));
 }
 
@@ -401,8 +402,8 @@ impl World {
 
     fn next_epoch(&mut self) {
         self.epoch += 1;
-        self.log.prepare_mirror(&self.state).unwrap();
-        self.log.assign_epoch(LeaderEpoch(self.epoch));
+        self.log.prepare_mirror_with(&self.state, None).unwrap();
+        self.log.epochs().assign(LeaderEpoch(self.epoch));
     }
 
     fn append(&mut self, kinds: &[(i64, u8)]) {
@@ -426,7 +427,7 @@ impl World {
     }
 
     fn check(&self) {
-        assert!(self.log.is_prepared_for(&self.state), "the mirror state was lost");
+        assert!(self.log.mirror_epochs().is_prepared_for(&self.state), "the mirror state was lost");
         assert!(stored(&self.log) == self.batches, "the log has other batches");
         let mut expected = std::collections::BTreeMap::new();
         for header in self.batches.iter().map(|batch| Header::parse(batch).unwrap()) {
@@ -464,9 +465,9 @@ proptest! {
 fn a_damaged_mirror_file_is_restored_from_the_manifest() {
     let (dir, file) = (SimDir::new(), "t-0/ottla-mirror");
     let (_directory, log) = open(&dir);
-    log.prepare_mirror(&COPYING).unwrap();
+    log.prepare_mirror_with(&COPYING, None).unwrap();
     let older = dir.backup();
-    log.prepare_mirror(&writable(4)).unwrap();
+    log.prepare_mirror_with(&writable(4), None).unwrap();
     let intact = dir.backup();
     let faults: [&dyn Fn(); 5] = [
         &|| dir.remove(file),
@@ -478,7 +479,7 @@ fn a_damaged_mirror_file_is_restored_from_the_manifest() {
     for fault in faults {
         dir.kill();
         fault();
-        assert!(open(&dir).1.is_prepared_for(&writable(4)));
+        assert!(open(&dir).1.mirror_epochs().is_prepared_for(&writable(4)));
         assert_eq!(dir.backup().content(file), intact.content(file));
     }
 }

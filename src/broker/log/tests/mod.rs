@@ -115,7 +115,7 @@ pub(super) fn directory(dir: &SimDir) -> LogDirectory {
 fn assert_undamaged(directory: &LogDirectory) {
     Scrub::begin(directory).step(directory, u64::MAX, NOW_MS).unwrap();
     for log in directory.logs().into_iter().chain(directory.futures()) {
-        assert_eq!((log.damaged_ranges(), log.lost_tail()), (Vec::new(), None));
+        assert_eq!((log.segments().damaged_ranges(), log.lost_tail()), (Vec::new(), None));
     }
     assert_eq!((directory.rebuilt_files(), directory.quarantined_bytes()), (0, 0));
 }
@@ -128,7 +128,7 @@ pub(super) fn create(directory: &LogDirectory, config: Arc<LogConfig>) -> Arc<Lo
 /// Flushes as a node does: through a small journal if possible.
 fn commit(directory: &LogDirectory, log: &Arc<Log>) -> Result<(), LogError> {
     directory.enable_journal(32 << 10, 1)?;
-    if directory.has_retired_journal() {
+    if directory.journal().has_retired() {
         directory.reclaim_journal()?;
     }
     if !directory.commit(std::slice::from_ref(log))?[0] {
@@ -177,7 +177,7 @@ fn replayed(log: &Log) -> producers::Producers {
     let nothing = producers::undo::Undo::new(Offset(i64::MAX));
     let undo = std::mem::replace(&mut log.state.write().undo, nothing);
     let before = log.state.read().producers.clone();
-    log.rebuild_producers(Vec::new()).unwrap();
+    log.appender().rebuild_producers(Vec::new()).unwrap();
     let mut state = log.state.write();
     state.undo = undo;
     std::mem::replace(&mut state.producers, before)

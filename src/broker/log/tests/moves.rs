@@ -204,7 +204,7 @@ impl World {
     fn swap(&mut self) -> Option<()> {
         let Some(future) = self.future.clone() else { return Some(()) };
         let (from, to) = (&self.directories[self.at], &self.directories[1 - self.at]);
-        if from.has_moved("t", INDEX) || to.has_moved("t", INDEX) {
+        if from.moved().has("t", INDEX) || to.moved().has("t", INDEX) {
             return Some(());
         }
         let mut published = None;
@@ -214,8 +214,8 @@ impl World {
         if let Ok(log) = swapped {
             assert!(published.is_some_and(|published| Arc::ptr_eq(&published, &log)));
             assert_eq!(log.topic_id(), self.log.topic_id());
-            assert_eq!(log.active_producers(), self.log.active_producers());
-            assert_eq!(log.leader_epochs(), self.log.leader_epochs());
+            assert_eq!(log.producers().active(), self.log.producers().active());
+            assert_eq!(log.epochs().all(), self.log.epochs().all());
             assert_eq!(log.log_start_offset(), self.log.log_start_offset());
             (self.log, self.at, self.future) = (log, 1 - self.at, None);
             // All of it was flushed first, and where it starts.
@@ -247,7 +247,7 @@ impl World {
     }
 
     fn next_sequence(&self, id: i64) -> i32 {
-        let active = self.log.active_producers();
+        let active = self.log.producers().active();
         let known = active.iter().find(|producer| producer.producer_id.0 == id);
         known.map_or(0, |producer| producer.last_sequence + 1)
     }
@@ -323,7 +323,7 @@ impl World {
             expected.map(|(n, value)| (Offset((from + n) as i64), value.clone())).collect();
         assert_eq!(found.len(), expected.len());
         assert!(found == expected, "bytes of a record changed");
-        let epochs = self.log.leader_epochs();
+        let epochs = self.log.epochs().all();
         for (offset, epoch) in self.model.epochs.iter().enumerate().skip(from) {
             let known = epochs.iter().rfind(|one| one.start_offset.0 <= offset as i64);
             // None is known of what was deleted, and came back with a crash.
@@ -361,14 +361,14 @@ fn a_disk_that_fails_reads_and_writes_keeps_its_identity() {
     let mut world = World::new();
     let (node_id, directory_id) = (NodeId(1), DirectoryId(uuid::Uuid::from_u128(1)));
     let meta = MetaProperties { cluster_id: None, node_id, directory_id };
-    world.directories[1].set_meta(meta).unwrap();
+    world.directories[1].ownership().set_meta(meta).unwrap();
     world.directories[1].checkpoint().unwrap();
     for operation in [SimOperation::Read, SimOperation::Write] {
         world.step(&Step::Fault { second: true, operation, after: 0 });
     }
     assert!(world.directories[1].disk.scrub_root_files().is_err());
     world.step(&Step::Kill);
-    assert_eq!(world.directories[1].meta(), Some(meta));
+    assert_eq!(world.directories[1].ownership().meta(), Some(meta));
 }
 
 proptest! {
@@ -382,7 +382,7 @@ proptest! {
         // A failed read counts as a failed disk if this file is unreadable too.
         let (node_id, directory_id) = (NodeId(1), DirectoryId(uuid::Uuid::from_u128(1)));
         for directory in &world.directories {
-            directory.set_meta(MetaProperties { cluster_id: None, node_id, directory_id }).unwrap();
+            directory.ownership().set_meta(MetaProperties { cluster_id: None, node_id, directory_id }).unwrap();
         }
         for step in &steps {
             world.step(step);
@@ -443,9 +443,9 @@ fn a_copy_follows_what_is_cut_compacted_and_deleted() {
     for step in [&append, &append, &append, &Step::Begin, &Step::Copy, &Step::Copy] {
         world.step(step);
     }
-    let turn = world.log.begin_copy().unwrap();
+    let turn = CopyTurn::begin(&world.log).unwrap();
     let how = Compact { now_ms: NOW_MS, stable_offset: Offset(12), max_map_bytes: 1 << 20 };
-    assert!(world.log.begin_compaction(how).is_none(), "compacted beside a copy");
+    assert!(Compaction::begin(&world.log, how).is_none(), "compacted beside a copy");
     drop(turn);
     let future = world.future.clone().unwrap();
     let copied = future.log_end_offset();
@@ -454,7 +454,7 @@ fn a_copy_follows_what_is_cut_compacted_and_deleted() {
     for step in [&append, &append, &append, &Step::Delete { back: 3 }, &Step::Copy] {
         world.step(step);
     }
-    assert_eq!(future.leader_epochs().last().unwrap().epoch, LeaderEpoch(2));
+    assert_eq!(future.epochs().all().last().unwrap().epoch, LeaderEpoch(2));
     for step in [&Step::Swap, &Step::Tell] {
         world.step(step);
     }

@@ -13,7 +13,7 @@ fn flipped_at(offset: i64) -> Replica {
 }
 
 fn begin(replica: &Replica) -> Patch {
-    replica.log.begin_patch(replica.damaged().remove(0), NOW_MS).unwrap()
+    Patch::begin(&replica.log, replica.damaged().remove(0), NOW_MS).unwrap()
 }
 
 fn accept_loss(replica: &Replica) -> Vec<i64> {
@@ -25,7 +25,7 @@ fn accept_loss(replica: &Replica) -> Vec<i64> {
 
 /// The offsets of the records that a `read_committed` consumer gets.
 fn committed(log: &Log) -> Vec<i64> {
-    assert_eq!(log.first_unstable_offset(END), None, "a transaction is still open");
+    assert_eq!(log.producers().first_unstable_offset(END), None, "a transaction is still open");
     let aborted = log.aborted_transactions(Offset(0), END).unwrap();
     let is_aborted = |at| aborted.iter().any(|it| (it.first_offset..it.last_offset).contains(&at));
     let records =
@@ -39,7 +39,7 @@ fn an_interrupted_patch_leaves_the_damage_or_the_repair() {
     for offset in [20, 67] {
         let backup = flipped_at(offset).stop(Stop::Clean).backup();
         let patch = |replica: &Replica| {
-            let mut patch = replica.log.begin_patch(replica.damaged().remove(0), NOW_MS)?;
+            let mut patch = Patch::begin(&replica.log, replica.damaged().remove(0), NOW_MS)?;
             patch.append(&peer.batches(patch.missing()))?;
             patch.commit()
         };
@@ -77,7 +77,7 @@ fn a_patch_rejects_wrong_batches_while_appends_continue() {
     let (replica, peer) = (flipped_at(18), Replica::peer());
     replica.log.disk.raise_cleaner_point("t-0", Offset(50)).unwrap();
     let (range, mut patch) = (replica.damaged().remove(0), begin(&replica));
-    assert!(matches!(replica.log.begin_patch(range.clone(), NOW_MS), Err(PatchError::Busy)));
+    assert!(matches!(Patch::begin(&replica.log, range.clone(), NOW_MS), Err(PatchError::Busy)));
     let right = peer.batch(18).unwrap();
     let changed = |byte: usize, mask: u8| {
         let mut bytes = right.to_vec();
@@ -169,7 +169,7 @@ fn unknown_producer_state_fails_what_depends_on_it_until_the_patch() {
     let (peer, start) = (Replica::peer(), replica.damaged()[0].start);
     let retry = [peer.batch(68).unwrap()];
     assert!(matches!(log.append(&retry, how), Err(AppendError::Log(LogError::Corrupt { .. }))));
-    assert!(log.first_unstable_offset(END).is_some_and(|first| first <= start));
+    assert!(log.producers().first_unstable_offset(END).is_some_and(|first| first <= start));
     for log in [log, &peer.log] {
         log.append(&[batch(&[vec![1]], None)], how).unwrap();
     }
@@ -248,9 +248,12 @@ fn a_damaged_marker_below_the_log_start_leaves_no_transaction_open() {
     let replica = replica.restart(Stop::Kill, |dir| dir.corrupt(&path, bytes.end - 3, 1));
     replica.log.delete_records(END.plus(2), end).unwrap();
     begin(&replica).commit().unwrap();
-    assert_eq!(replica.log.first_unstable_offset(end), None);
+    assert_eq!(replica.log.producers().first_unstable_offset(end), None);
     let replica = replica.restart(Stop::Kill, |_| {});
-    assert_eq!((replica.damaged(), replica.log.first_unstable_offset(end)), (Vec::new(), None));
+    assert_eq!(
+        (replica.damaged(), replica.log.producers().first_unstable_offset(end)),
+        (Vec::new(), None)
+    );
     replica.batch(END.0 + 2).unwrap();
 }
 

@@ -156,7 +156,7 @@ proptest! {
                 }
                 10 => {
                     log.truncate_to(Offset(from.max(upper))).unwrap();
-                    let (end, is_empty) = (log.log_end_offset().0, log.size_bytes() == 0);
+                    let (end, is_empty) = (log.log_end_offset().0, log.segments().size_bytes() == 0);
                     model.retain(|(offsets, ..)| offsets.end <= end && !is_empty);
                 }
                 11 => drop(log.delete_records(Offset(from.min(upper)), Offset(end)).unwrap()),

@@ -36,7 +36,8 @@ pub(super) fn apply_pressure(directory: &LogDirectory) -> Account {
 
 pub(super) fn is_admitted(log: &Log, user: &str, header: &Header) -> bool {
     let principal = &Principal::user(user);
-    log.admit_batch(header, || true, || Admission { principal, replicas: 1, now_ms: NOW_MS })
+    log.producers()
+        .admit_batch(header, || true, || Admission { principal, replicas: 1, now_ms: NOW_MS })
         .is_ok()
 }
 
@@ -61,7 +62,7 @@ fn known_producers_and_their_retries_work_when_no_new_one_fits() {
     assert!(!produce(&log, "alice", batch_at(0, 1, NOW_MS)).unwrap().duplicate);
     assert!(produce(&log, "bob", batch_at(400, 0, NOW_MS)).is_some());
 
-    log.expire_producers(i64::MAX);
+    log.producers().expire(i64::MAX);
     assert_eq!(budget.used(), 0);
     assert!(produce(&log, "alice", batch_at(401, 0, NOW_MS)).is_some());
     directory.delete("t", PartitionIndex(0)).unwrap();
@@ -89,9 +90,9 @@ fn history(dir: &SimDir) -> (LogDirectory, Arc<Log>) {
 
 #[track_caller]
 fn assert_skipped_only_expired_producers(log: &Log, budget: &Budget) {
-    assert_eq!((log.active_producers().len(), budget.evicted()), (21 + 1 + 100, 379));
+    assert_eq!((log.producers().active().len(), budget.evicted()), (21 + 1 + 100, 379));
     assert_eq!(budget.used(), 122 * PRODUCER_BYTES);
-    assert!(log.producer(ProducerId(999)).unwrap().txn_first_offset.is_some());
+    assert!(log.producers().find(ProducerId(999)).unwrap().txn_first_offset.is_some());
     assert!(produce(log, "alice", batch_at(450, 0, NOW_MS)).unwrap().duplicate);
     // This producer may be alive after all, so its retry must not be appended again.
     assert_eq!(produce(log, "alice", batch_at(399, 0, NOW_MS - 2 * DAY_MS)), None);
@@ -127,10 +128,10 @@ fn retries_of_skipped_producers_are_rejected_after_further_restarts() {
         }
         let (directory, budget) = limited(&dir);
         let (log, _) = directory.load("t-0", Arc::default(), NOW_MS).unwrap();
-        assert_eq!((log.active_producers().len(), budget.evicted()), (122, 0));
+        assert_eq!((log.producers().active().len(), budget.evicted()), (122, 0));
         let retry = batch_at(399, 0, NOW_MS - 2 * DAY_MS);
         assert_eq!(produce(&log, "alice", retry.clone()), None);
-        log.expire_producers(NOW_MS + DAY_MS);
+        log.producers().expire(NOW_MS + DAY_MS);
         assert!(produce(&log, "alice", retry).is_some());
     }
 }
@@ -159,7 +160,7 @@ fn recovery_keeps_the_admitted_producers_and_their_owners() {
     assert!(produce(&log, "bob", batch_at(30, 0, NOW_MS)).is_some());
     assert_undamaged(&directory);
 
-    log.expire_producers(i64::MAX);
+    log.producers().expire(i64::MAX);
     directory.save_producer_owners();
     assert_eq!((budget.used(), directory.disk.read_optional(OWNERS).unwrap()), (0, None));
 }
@@ -257,7 +258,7 @@ fn append_and_compact(log: &Arc<Log>, batch: Bytes) {
     log.appender().roll(stable_offset, NOW_MS).unwrap();
     log.flush().unwrap();
     let how = Compact { now_ms: NOW_MS, stable_offset, max_map_bytes: 1 << 20 };
-    let mut compaction = log.begin_compaction(how).unwrap();
+    let mut compaction = Compaction::begin(log, how).unwrap();
     while compaction.step().unwrap().done.is_none() {}
 }
 
@@ -307,7 +308,8 @@ fn a_skipped_producer_can_start_a_transaction_that_its_coordinator_verifies() {
     let header = Header::parse(&batch_at(399, 0, NOW_MS)).unwrap();
     let header = Header { attributes: header.attributes.with_transactional(true), ..header };
     let admission = Admission { principal: &Principal::user("alice"), replicas: 1, now_ms: NOW_MS };
-    let admits = |is_verified| log.admit_batch(&header, || is_verified, || admission).is_ok();
+    let admits =
+        |is_verified| log.producers().admit_batch(&header, || is_verified, || admission).is_ok();
     assert_eq!([false, true].map(admits), [false, true]);
 }
 
@@ -316,7 +318,7 @@ fn a_reservation_survives_a_crash_and_lasts_until_the_remote_entry_has_expired()
     let reserve = |log: &Log, id, now_ms| {
         let at = TopicPartition { topic: TopicId::NONE, partition: PartitionIndex(0) };
         let admission = Admission { principal: &Principal::user("alice"), replicas: 10, now_ms };
-        log.reserve_producer(ProducerId(id), ("remote", at), admission).is_ok()
+        log.producers().reserve(ProducerId(id), ("remote", at), admission).is_ok()
     };
     let dir = SimDir::new();
     {
@@ -328,8 +330,8 @@ fn a_reservation_survives_a_crash_and_lasts_until_the_remote_entry_has_expired()
     let (log, _) = directory.load("t-0", Arc::default(), NOW_MS).unwrap();
     assert_eq!([2, 3, 4].map(|id| reserve(&log, id, NOW_MS)), [true, true, false]);
     assert!(reserve(&log, 1, NOW_MS + 1));
-    log.expire_producers(NOW_MS + DAY_MS);
+    log.producers().expire(NOW_MS + DAY_MS);
     assert_eq!(budget.used(), PRODUCER_BYTES);
-    log.expire_producers(NOW_MS + DAY_MS + 1);
+    log.producers().expire(NOW_MS + DAY_MS + 1);
     assert_eq!(budget.used(), 0);
 }

@@ -24,7 +24,7 @@ pub(super) const META: MetaProperties = MetaProperties {
 fn try_start(dir: &SimDir) -> Option<(LogDirectory, Arc<Log>)> {
     let directory = LogDirectory::open(Arc::new(dir.clone())).ok()?;
     if directory.found().is_empty() {
-        directory.set_meta(META).ok()?;
+        directory.ownership().set_meta(META).ok()?;
     }
     directory.enable_journal(1 << 20, 1).ok()?;
     for name in directory.found() {
@@ -32,7 +32,7 @@ fn try_start(dir: &SimDir) -> Option<(LogDirectory, Arc<Log>)> {
             directory.load(&name, small(), NOW_MS).ok()?;
         }
     }
-    directory.finish_claims().ok()?;
+    directory.ownership().finish_claims().ok()?;
     directory.record_incarnation(Uuid::nil(), None).ok()?;
     let log = directory.create("t", PartitionIndex(0), TOPIC, small(), NOW_MS).ok()?;
     log.flush().ok()?;
@@ -94,7 +94,7 @@ fn damage_to_any_root_file_changes_no_value_and_is_repaired() {
         let (directory, log) = start(&dir);
         advance(&directory, &log).unwrap();
         directory.create(moved, PartitionIndex(0), TOPIC, small(), NOW_MS).unwrap();
-        directory.note_moved(&format!("{moved}-0"), Offset::ZERO).unwrap();
+        directory.moved().insert(&format!("{moved}-0"), Offset::ZERO).unwrap();
         directory.close().unwrap();
         dir.backup()
     });
@@ -115,8 +115,8 @@ fn damage_to_any_root_file_changes_no_value_and_is_repaired() {
         assert_eq!((log.log_start_offset(), &*values(&log)), (Offset(5), "bcd"), "{case}");
         assert_eq!(directory.cleaner_point("t-0"), Some(Offset(6)), "{case}");
         assert_eq!(directory.high_watermark("t-0"), Some(Offset(7)), "{case}");
-        assert_eq!((directory.meta(), log.lost_tail()), (Some(META), None), "{case}");
-        assert_eq!(directory.moved(), ["u-0", "v-0"], "{case}");
+        assert_eq!((directory.ownership().meta(), log.lost_tail()), (Some(META), None), "{case}");
+        assert_eq!(directory.moved().names(), ["u-0", "v-0"], "{case}");
         let clean = (*path != MARKER).then_some(BrokerEpoch(8));
         assert_eq!(directory.clean_broker_epoch(), clean, "{case}");
         assert_eq!(directory.rebuilt_files(), u64::from(*path != MARKER), "{case}");
@@ -166,7 +166,7 @@ fn no_power_cut_looks_like_damage() {
         assert_eq!(inspect_directory(&dir), [], "seed {seed}");
         let (directory, log) = start(&dir);
         assert_eq!((log.lost_tail(), directory.rebuilt_files()), (None, 0), "seed {seed}");
-        assert!(!log.is_damaged() && dir.list(QUARANTINE).is_err(), "seed {seed}");
+        assert!(!log.segments().is_damaged() && dir.list(QUARANTINE).is_err(), "seed {seed}");
         if is_done {
             break;
         }
@@ -323,13 +323,13 @@ fn a_damaged_journal_leaves_a_damaged_range_only_if_records_are_missing() {
         let dir = SimDir::new();
         let (directory, log) = start(&dir);
         write(&directory, &log, "abc").unwrap();
-        dir.truncate(SEGMENT, kept * log.size_bytes() as usize / 3);
+        dir.truncate(SEGMENT, kept * log.segments().size_bytes() as usize / 3);
         dir.sync_all().unwrap();
         dir.crash(0);
         dir.corrupt(JOURNAL, position, 1);
         let (_directory, log) = start(&dir);
         assert_eq!((log.log_end_offset(), log.lost_tail()), (Offset(3), None));
-        assert_eq!(log.is_damaged(), is_damaged);
+        assert_eq!(log.segments().is_damaged(), is_damaged);
         assert!(is_damaged || values(&log) == "abc");
     }
 }

@@ -111,7 +111,7 @@ proptest! {
 
         let directory = super::directory(&dir);
         let (log, recovery) = directory.load("t-0", Arc::default(), NOW_MS).unwrap();
-        if log.is_damaged() {
+        if log.segments().is_damaged() {
             prop_assert!(log.read(Offset::ZERO, log.log_end_offset(), 1, true).is_err());
             return Ok(());
         }

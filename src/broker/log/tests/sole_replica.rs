@@ -24,7 +24,7 @@ impl Node {
         let opened = LogDirectory::open_all(&dirs.clone().map(|dir| Arc::new(dir) as Arc<dyn Dir>));
         let directories = opened.ok()?.into_iter().collect::<Result<Vec<_>, _>>().ok()?;
         for directory in &directories {
-            directory.set_meta(META).ok()?;
+            directory.ownership().set_meta(META).ok()?;
             directory.enable_journal(4 << 20, 1).ok()?;
             for name in directory.found() {
                 assert!(
@@ -46,7 +46,9 @@ impl Node {
             logs.push(log);
         }
         for directory in &directories {
-            drop(directory.release(directory.unopened_logs().into_iter().map(|it| it.0).collect()));
+            drop(directory.inventory().release(
+                directory.inventory().unopened_logs().into_iter().map(|it| it.0).collect(),
+            ));
             directory.record_incarnation(Uuid::nil(), None).ok()?;
         }
         Some(Self { directories, logs })
@@ -68,8 +70,8 @@ impl Node {
     /// Accepts the damaged ranges of `t-0`, and checks that it has all other records below its end.
     fn outcome(&self) -> Outcome {
         let (log, mut lost) = (&self.logs[0], Vec::new());
-        for range in log.damaged_ranges() {
-            let mut patch = log.begin_patch(range.offsets, NOW_MS).unwrap();
+        for range in log.segments().damaged_ranges() {
+            let mut patch = Patch::begin(log, range.offsets, NOW_MS).unwrap();
             let gaps = patch.salvage(patch.missing()).unwrap();
             lost.extend(gaps.into_iter().flat_map(|gap| gap.start.0..gap.end.0));
             patch.commit().unwrap();
@@ -284,7 +286,7 @@ fn a_log_that_ends_below_its_high_watermark_has_a_lost_tail() {
     let directory = &node.directories[0];
     directory.reclaim_journal().unwrap();
     directory.checkpoint_high_watermarks(|| [("t-0".to_owned(), Offset(4))].into()).unwrap();
-    dirs[0].truncate(SEGMENT, node.logs[0].size_bytes() as usize / 2);
+    dirs[0].truncate(SEGMENT, node.logs[0].segments().size_bytes() as usize / 2);
     assert_eq!(after_power_cut(&dirs, 0), Outcome { reached: Some(4), ..complete(2) });
 }
 

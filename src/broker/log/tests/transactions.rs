@@ -77,11 +77,14 @@ fn consume(log: &Log, mut position: Offset, stable: Offset, max_bytes: u32) -> V
 }
 
 fn stable_offset(log: &Log, high_watermark: Offset) -> Offset {
-    log.first_unstable_offset(high_watermark).unwrap_or(high_watermark).min(high_watermark)
+    log.producers()
+        .first_unstable_offset(high_watermark)
+        .unwrap_or(high_watermark)
+        .min(high_watermark)
 }
 
 fn compact(log: &Arc<Log>, how: Compact, keeps_markers: bool) {
-    let mut compaction = log.begin_compaction(how).unwrap();
+    let mut compaction = Compaction::begin(log, how).unwrap();
     if keeps_markers {
         compaction.limit_removal(Offset::ZERO);
     }
@@ -280,7 +283,7 @@ impl World {
                 (self.copy, self.copy_end) = (Vec::new(), Offset::ZERO);
                 self.upload();
             }
-            Step::ExpireProducers => log.expire_producers(2 * NOW_MS),
+            Step::ExpireProducers => log.producers().expire(2 * NOW_MS),
             Step::Crash(seed) => {
                 self.directory = None;
                 self.dir.crash(seed);
@@ -300,7 +303,7 @@ impl World {
         let end = self.log.log_end_offset();
         assert!(end >= self.high_watermark, "committed records are lost");
         self.written.retain(|batch| batch.base < end.0);
-        self.log.high_watermark_moved(self.high_watermark);
+        self.log.producers().high_watermark_moved(self.high_watermark);
         self.is_exact |= self.high_watermark == end && self.open_at(end.0).is_empty();
     }
 
@@ -331,10 +334,11 @@ impl World {
         self.directory.take().unwrap().close().unwrap();
         self.dir.remove(&format!("t-0/{:020}.log", lost.start.0));
         self.reopen();
-        let mut patch = self.log.begin_patch((*lost).clone(), NOW_MS).unwrap();
+        let mut patch = Patch::begin(&self.log, (*lost).clone(), NOW_MS).unwrap();
         let mut left = patch.missing();
         while !left.is_empty() {
-            let mut scan = LiveScan::new(left.clone(), max_key_bytes, &self.log.active_producers());
+            let mut scan =
+                LiveScan::new(left.clone(), max_key_bytes, &self.log.producers().active());
             let later = self.copy.iter().filter(|batch| batch.last_offset() >= left.start);
             later.clone().chain(&tail).for_each(|batch| scan.push(batch).unwrap());
             let live = scan.finish(self.high_watermark);
@@ -516,6 +520,6 @@ fn a_transaction_stays_ended_after_compaction_removed_its_marker() {
     for loses_index in 0..3 {
         let mut world = compacted(false);
         world.restart(Some(loses_index));
-        assert_eq!(world.log.first_unstable_offset(world.high_watermark), None);
+        assert_eq!(world.log.producers().first_unstable_offset(world.high_watermark), None);
     }
 }

@@ -18,7 +18,7 @@ fn to_cut_off_what_is_not_committed_reads_only_the_end_of_the_log() {
     for sequence in 0..500 {
         append(sequence).unwrap();
     }
-    log.high_watermark_moved(Offset(490));
+    log.producers().high_watermark_moved(Offset(490));
     let path_contains = ".log".to_owned();
     dir.inject(SimFault { operation: SimOperation::Read, path_contains, after: 20, errno: 5 });
     log.truncate_to(Offset(492)).unwrap();
@@ -35,7 +35,7 @@ fn more_can_be_cut_off_than_is_remembered() {
         log.append(batches, unchecked()).unwrap();
     }
     log.truncate_to(Offset(1_600)).unwrap();
-    assert_eq!(log.active_producers().len(), 1_600);
+    assert_eq!(log.producers().active().len(), 1_600);
 }
 
 #[derive(Debug, Clone)]
@@ -76,12 +76,12 @@ proptest! {
             let before_end = |back: i64| log.log_end_offset().plus(-back).max(Offset::ZERO);
             match step {
                 Step::Append(batches) => drop(log.append(&batches, unchecked()).unwrap()),
-                Step::Commit { back } => log.high_watermark_moved(before_end(back)),
+                Step::Commit { back } => _ = log.producers().high_watermark_moved(before_end(back)),
                 Step::Cut { back } => log.truncate_to(before_end(back)).unwrap(),
             }
             let (replayed, end) = (replayed(&log), log.log_end_offset());
             prop_assert_eq!(log.state.read().producers.encode(), replayed.encode());
-            prop_assert_eq!(log.first_unstable_offset(end), replayed.first_unstable_offset(end));
+            prop_assert_eq!(log.producers().first_unstable_offset(end), replayed.first_unstable_offset(end));
         }
     }
 }

@@ -65,7 +65,7 @@ impl Fixture {
                 .unwrap();
         }
         log.flush().unwrap();
-        assert_eq!(log.segment_count(), 4);
+        assert_eq!(log.segments().count(), 4);
         Self { dir, directory, log }
     }
 
@@ -226,7 +226,7 @@ fn a_wrong_derived_file_changes_no_result_and_is_rebuilt() {
 fn aborts_are_rebuilt_without_snapshots_and_in_the_active_segment() {
     let fixture = Fixture::new(1, History::Running);
     let right = fixture.observe(1);
-    fixture.log.remove_snapshots(|_| true).unwrap();
+    fixture.log.snapshots.remove(|_| true).unwrap();
     (1..4).for_each(|segment| fixture.damage(segment, Kind::TxnIndex, Fault::Flip(17)));
     assert!(fixture.observe(1) == right);
     assert_eq!(fixture.directory.rebuilt_files(), 3);
@@ -283,7 +283,7 @@ fn the_scrub_finds_damage_in_closed_and_active_segments() {
 #[test]
 fn the_scrub_gives_old_segments_a_summary() {
     let fixture = Fixture::new(4, History::Upgraded);
-    assert_eq!(fixture.scrub(), fixture.log.size_bytes());
+    assert_eq!(fixture.scrub(), fixture.log.segments().size_bytes());
     assert_eq!((fixture.damaged().len(), fixture.directory.rebuilt_files()), (0, 0));
     let (file, dir) = (fixture.path(1, Kind::Log), fixture.close());
     // The batch moves within its gap.
@@ -305,7 +305,7 @@ fn the_scrub_continues_within_a_segment_after_a_restart() {
         steps[4].is_done
     });
     assert!(is_done);
-    assert_eq!(bytes, fixture.log.size_bytes());
+    assert_eq!(bytes, fixture.log.segments().size_bytes());
     assert_eq!(Scrub::begin(&fixture.directory).completed_ms, NOW_MS);
 }
 
@@ -327,7 +327,7 @@ fn a_change_of_the_log_during_a_scrub_is_not_damage() {
         }
         log.delete_records(Offset(41), Offset(60)).unwrap();
         scrub.step(directory, u64::MAX, NOW_MS).unwrap();
-        assert_eq!(fixture.scrub(), log.size_bytes());
+        assert_eq!(fixture.scrub(), log.segments().size_bytes());
         assert_eq!((fixture.damaged().len(), directory.rebuilt_files()), (0, 0), "{steps}");
     }
 }

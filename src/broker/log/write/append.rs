@@ -1,10 +1,6 @@
 //! Appends batches to a log's active segment, and rolls that when it is due.
 
-use std::{
-    io::IoSlice,
-    ops::Deref,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{io::IoSlice, ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 use ottla_core::{
@@ -75,18 +71,6 @@ impl Log {
     ) -> Result<(Appended, Vec<StampedHeader>), AppendError> {
         self.appender().append(batches, how, is_backlog)
     }
-
-    /// Without producer state, a retry would be appended twice and a fenced producer accepted. The
-    /// last stable offset cannot advance either.
-    pub fn check_producers_known(&self) -> Result<(), LogError> {
-        let state = self.state.read();
-        if state.producers.is_known() {
-            return Ok(());
-        }
-        state.segments.iter().rev().try_for_each(|segment| segment.check_intact())?;
-        // The damaged segment was just replaced, and the state is about to be rebuilt.
-        Err(state.active().corrupt(&self.disk, Kind::Log, 0, Damage::Records))
-    }
 }
 
 impl Appender<'_> {
@@ -103,7 +87,7 @@ impl Appender<'_> {
             mirror::validate(&headers, batches).map_err(AppendError::Damaged)?;
         }
         if !how.origin.is_copy() && headers.iter().any(Header::has_producer) {
-            self.check_producers_known()?;
+            self.producers().check_known()?;
         }
         // A retry repeats old sequence numbers, so `stage` would reject it as out of order.
         if how.origin.is_client()
@@ -180,7 +164,7 @@ impl Appender<'_> {
         // Before the roll and the write, so that a rejected batch changes no file. The staged state
         // is not committed yet, so a roll's snapshot still describes the new segment's base offset.
         let mut staged = self.stage(headers, batches, how)?;
-        if let Some(pressure) = is_backlog.then(|| self.producer_pressure()).flatten() {
+        if let Some(pressure) = is_backlog.then(|| self.producers().pressure()).flatten() {
             self.state.write().producers.skip_expired(&mut staged, pressure, how.now_ms);
         }
         self.roll_if_due(config, first, last.last_offset(), size, how.now_ms)?;
@@ -298,7 +282,7 @@ impl Appender<'_> {
         for txn in &staged.aborted {
             segment.add_aborted(&self.disk, *txn)?;
         }
-        let limits = Log::limits(config);
+        let limits = config.index_limits();
         let mut write_indexes = false;
         for header in headers {
             write_indexes |= segment.publish(header, limits);
@@ -313,7 +297,7 @@ impl Appender<'_> {
                 let end = state.log_end_offset;
                 state.epochs.assign(header.leader_epoch, end);
                 if state.epochs.begins_at(end) {
-                    self.epochs_behind.store(true, Ordering::Release);
+                    self.epoch_checkpoint.mark_behind();
                 }
                 state.log_end_offset = header.next_offset();
             }
@@ -323,7 +307,7 @@ impl Appender<'_> {
             let count = state.producers.len();
             state.producers.commit(staged, |former| state.undo.push(start..end, former));
             if state.producers.len() != count {
-                self.charge_producers(&state.producers);
+                self.producer_charges.charge_unowned(&state.producers);
             }
         }
         if write_indexes {
@@ -365,7 +349,7 @@ impl Appender<'_> {
         let segment_bytes = self.disk.volume.reserve.lock().limit_segment(config.segment_bytes);
         let due = u64::from(held) + size > u64::from(segment_bytes)
             || age_ms > config.roll_ms() - config.jitter_ms(&self.name, segment.base)
-            || segment.indexes_full(Log::limits(config))
+            || segment.indexes_full(config.index_limits())
             || last_offset.since(segment.base) > i64::from(i32::MAX);
         if due { self.roll(self.log_end_offset(), now_ms) } else { Ok(()) }
     }
@@ -373,7 +357,7 @@ impl Appender<'_> {
     /// Closes the active segment and starts one at `base`.
     pub(crate) fn roll(&self, base: Offset, now_ms: i64) -> Result<(), LogError> {
         // It may need more space than a critical section can count on.
-        self.write_buffer()?;
+        self.segments().write_buffer()?;
         let _critical = self.disk.critical()?;
         let (active, producers) = {
             let state = self.state.read();
@@ -386,7 +370,7 @@ impl Appender<'_> {
         } else {
             active.finish(&self.disk)?;
         }
-        self.write_snapshot(base, producers)?;
+        self.snapshots.write(base, producers)?;
         let segment = Arc::new(Segment::empty(&self.disk, &self.name, base));
         segment.file(&self.disk, Kind::Log)?;
         // A roll leaves the syncs to the next flush. Counting the change before the segment is

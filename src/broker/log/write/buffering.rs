@@ -30,7 +30,7 @@ const APPEND_MAX_BYTES: u64 = 16 << 10;
 /// A buffer is written once it has this size.
 const BUFFER_MAX_BYTES: u64 = 64 << 10;
 /// The buffers take this fraction of the journal's size, up to [`BUDGET_MAX_BYTES`], until
-/// [`LogDirectory::set_buffer_memory`] sets their budget.
+/// [`Buffering::set_memory`] sets their budget.
 const JOURNAL_DIVISOR: u64 = 16;
 const BUDGET_MAX_BYTES: u64 = 16 << 20;
 /// With that, they take at most this fraction of the journal's size.
@@ -44,7 +44,7 @@ const COUNTED_DIVISOR: u64 = 4_096;
 
 /// The buffering of one log directory.
 #[derive(Debug, Default)]
-pub(crate) struct Buffering {
+pub struct Buffering {
     pub(crate) budget: Arc<BufferBudget>,
     /// The appends since the last call of `adapt_buffering` that a buffer could have taken. A follower's
     /// large ones count too, because checkpoints treat a busy directory gently.
@@ -58,6 +58,22 @@ impl Buffering {
         self.journal_bytes.store(bytes, Ordering::SeqCst);
         let max_bytes = (bytes / JOURNAL_DIVISOR).min(BUDGET_MAX_BYTES);
         self.budget.max_bytes.store(max_bytes as usize, Ordering::SeqCst);
+    }
+
+    /// Limits the write buffers to `memory_bytes`, once the journal is enabled. Does no I/O.
+    pub fn set_memory(&self, memory_bytes: u64) {
+        let Self { budget, journal_bytes, .. } = self;
+        let journal_share = journal_bytes.load(Ordering::SeqCst) / JOURNAL_DIVISOR_MIN;
+        budget.max_bytes.store(memory_bytes.min(journal_share) as usize, Ordering::SeqCst);
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.budget.used_bytes()
+    }
+
+    /// Whether appends are buffered, which also means that the directory is busy. Does no I/O.
+    pub fn is_on(&self) -> bool {
+        self.budget.is_open.load(Ordering::SeqCst)
     }
 }
 
@@ -119,35 +135,9 @@ impl Log {
     pub fn set_flushes_each_append(&self, flushes: bool) {
         self.flushes_each_append.store(flushes, Ordering::Relaxed);
     }
-
-    /// Writes the buffered appends to the active segment's file.
-    pub(crate) fn write_buffer(&self) -> Result<(), LogError> {
-        let active = Arc::clone(self.state.read().active());
-        match active.write_buffer(&self.disk) {
-            // The segment or the log was removed meanwhile.
-            Err(LogError::Closed(_)) => Ok(()),
-            written => written,
-        }
-    }
 }
 
 impl LogDirectory {
-    /// Limits the write buffers to `memory_bytes`, once the journal is enabled. Does no I/O.
-    pub fn set_buffer_memory(&self, memory_bytes: u64) {
-        let Buffering { budget, journal_bytes, .. } = &self.disk.buffering;
-        let journal_share = journal_bytes.load(Ordering::SeqCst) / JOURNAL_DIVISOR_MIN;
-        budget.max_bytes.store(memory_bytes.min(journal_share) as usize, Ordering::SeqCst);
-    }
-
-    pub fn buffered_bytes(&self) -> usize {
-        self.disk.buffering.budget.used_bytes()
-    }
-
-    /// Whether appends are buffered, which also means that the directory is busy. Does no I/O.
-    pub fn is_buffering(&self) -> bool {
-        self.disk.buffering.budget.is_open.load(Ordering::SeqCst)
-    }
-
     /// Called every second. Returns the value for [`Self::set_buffering`], if that is due. Does no I/O.
     pub fn adapt_buffering(&self) -> Option<bool> {
         let Buffering { budget, appends, .. } = &self.disk.buffering;
@@ -156,7 +146,7 @@ impl LogDirectory {
             // A buffered append is acknowledged before its segment has allocated the space.
             && !self.disk.volume.reserve.lock().is_nearly_full();
         let is_recorded = self.disk.state().may_buffer;
-        (buffers != self.is_buffering() || buffers != is_recorded).then_some(buffers)
+        (buffers != self.buffering().is_on() || buffers != is_recorded).then_some(buffers)
     }
 
     /// Starts to buffer appends, or stops that and writes all buffers.
@@ -174,7 +164,7 @@ impl LogDirectory {
         }
         budget.is_open.store(buffers, Ordering::SeqCst);
         if !buffers {
-            self.logs().iter().try_for_each(|log| log.write_buffer())?;
+            self.logs().iter().try_for_each(|log| log.segments().write_buffer())?;
             // Otherwise an append was in flight, and the next call finishes this.
             if budget.used_bytes() == 0 {
                 self.disk.update_state(|state| state.may_buffer = false)?;

@@ -61,6 +61,10 @@ impl Durable {
         self.position = None;
         self.truncations += 1;
     }
+
+    pub(crate) const fn synced(&self) -> (u64, u32) {
+        self.synced
+    }
 }
 
 impl State {
@@ -100,19 +104,6 @@ impl Log {
     pub fn flushed_offset(&self) -> Offset {
         let state = self.state.read();
         state.durable.offset.max(state.recovery_point)
-    }
-
-    /// The bytes that the next flush makes durable, or 0 if it must sync more than the active segment.
-    pub fn unflushed_bytes(&self) -> u64 {
-        self.state.read().unflushed().map_or(0, |unflushed| unflushed.bytes.len() as u64)
-    }
-
-    /// About how many bytes a sync of the active segment would write. Does no I/O.
-    pub fn unsynced_bytes(&self) -> u64 {
-        let state = self.state.read();
-        let (segment, position) = state.durable.synced;
-        let synced = if segment == state.active().id { position } else { 0 };
-        state.active_bytes.saturating_sub(synced).into()
     }
 }
 

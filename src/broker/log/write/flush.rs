@@ -8,15 +8,14 @@ use std::{
 use ottla_core::base::Offset;
 use parking_lot::MutexGuard;
 
-use super::durable::LogEnd;
+use super::{durable::LogEnd, locks::Halted};
 use crate::{
-    checkpoint::{LEADER_EPOCHS, PARTITION_METADATA},
     directory::{LogDirectory, space::unless_no_space},
-    epochs::Epochs,
     error::{LogError, Operation},
-    fs::{dir::Open, disk::Disk},
-    partition::Log,
-    segment::{Kind, Segment, path},
+    fs::disk::Disk,
+    partition::{Log, State},
+    producers::snapshots::Snapshots,
+    segment::{Kind, Segment},
 };
 
 /// The exclusive right to sync a log's files. See `locks` for the order.
@@ -40,9 +39,9 @@ impl Flusher<'_> {
         let (unsynced, end, generation) = {
             let state = self.state.read();
             if state.recovery_point == state.log_end_offset
-                && !self.epochs_dirty.load(Ordering::Acquire)
+                && !self.epoch_checkpoint.is_dirty()
                 && self.dir_changes.unsynced().is_none()
-                && !self.is_manifest_stale(state.segments.len())
+                && !self.manifest.is_stale(state.segments.len())
             {
                 return Ok(state.log_end_offset);
             }
@@ -53,14 +52,14 @@ impl Flusher<'_> {
         };
         // Recovery finds the active segment's epochs in its batches. So a new leader's first writes
         // wait for one sync, and not for three.
-        if unsynced.len() > 1 || self.epochs_dirty.load(Ordering::Acquire) {
+        if unsynced.len() > 1 || self.epoch_checkpoint.is_dirty() {
             self.write_epochs()?;
         }
         for (at, segment) in unsynced.iter().enumerate() {
             let synced = if at + 1 == unsynced.len() {
                 segment.sync_batches(&self.disk)
             } else {
-                self.sync_closed(segment, unsynced[at + 1].base)
+                segment.sync_closed(&self.disk, &self.snapshots, unsynced[at + 1].base)
             };
             if let Err(error) = synced {
                 // A segment that was truncated away, deleted or replaced meanwhile needs no sync.
@@ -71,35 +70,18 @@ impl Flusher<'_> {
         }
         // The count is read before the sync, so a change during the sync stays unsynced.
         if let Some(changes) = self.dir_changes.unsynced() {
-            self.sync_entries()?;
+            self.disk.sync_log_entries(&self.name)?;
             self.dir_changes.synced(changes);
         }
         if let Some((active, closed)) = unsynced.split_last() {
-            self.release_pages(closed, active, end.position);
+            self.page_cache.release(&self.disk, &self.config, closed, active, end.position);
         }
-        let flushed = self.advance_recovery_point(&end, generation);
-        if unsynced.len() > 1 || self.is_manifest_stale(self.segment_count()) {
+        let flushed = self.state.write().advance_recovery_point(&end, generation);
+        if unsynced.len() > 1 || self.manifest.is_stale(self.segments().count()) {
             // It stays stale, and listing less than the log has is safe.
             unless_no_space(self.write_manifest())?;
         }
         Ok(flushed)
-    }
-
-    /// Writes the leader epochs, if they have changed.
-    fn write_epochs(&self) -> Result<(), LogError> {
-        // Cleared before the epochs are read, so that a concurrent change sets them again. A write
-        // that lacks space can be repeated, so a failure restores them.
-        let [dirty, behind] =
-            [&self.epochs_dirty, &self.epochs_behind].map(|is| is.swap(false, Ordering::AcqRel));
-        if !dirty && !behind {
-            return Ok(());
-        }
-        let epochs = self.epochs_with_records();
-        let path = format!("{}/{LEADER_EPOCHS}", self.name);
-        self.disk.replace(&path, epochs.encode().as_bytes()).inspect_err(|_| {
-            self.epochs_dirty.fetch_or(dirty, Ordering::AcqRel);
-            self.epochs_behind.fetch_or(behind, Ordering::AcqRel);
-        })
     }
 
     fn has_segment(&self, segment: &Arc<Segment>) -> bool {
@@ -121,6 +103,42 @@ impl Segment {
         }
         Ok(())
     }
+
+    pub(crate) fn sync_closed(
+        &self,
+        disk: &Disk,
+        snapshots: &Snapshots,
+        next_base: Offset,
+    ) -> Result<(), LogError> {
+        self.sync_batches(disk)?;
+        self.sync_beside(disk, snapshots, next_base)
+    }
+
+    /// Syncs the indexes, and the producer snapshot at the segment's end.
+    fn sync_beside(
+        &self,
+        disk: &Disk,
+        snapshots: &Snapshots,
+        next_base: Offset,
+    ) -> Result<(), LogError> {
+        self.sync(disk, &[Kind::Index, Kind::TimeIndex])?;
+        if self.has_aborted() {
+            self.sync(disk, &[Kind::TxnIndex])?;
+        }
+        snapshots.sync(next_base)
+    }
+}
+
+impl State {
+    /// Records that the log's files are synced up to `end`, and returns the recovery point.
+    fn advance_recovery_point(&mut self, end: &LogEnd, generation: u64) -> Offset {
+        // Records that have replaced truncated ones since then are not synced.
+        if self.generation == generation {
+            self.recovery_point = self.recovery_point.max(end.offset);
+            self.durable.advance_synced(end);
+        }
+        self.recovery_point
+    }
 }
 
 impl Log {
@@ -141,31 +159,7 @@ impl Log {
     /// Whether segments were closed since the last flush, or the manifest is outdated.
     pub fn has_unflushed_segments(&self) -> bool {
         let state = self.state.read();
-        state.recovery_point < state.active().base || self.is_manifest_stale(state.segments.len())
-    }
-
-    /// Syncs `partition.metadata` and the names of the log and its files.
-    pub(crate) fn sync_entries(&self) -> Result<(), LogError> {
-        let name = &self.name;
-        let metadata = format!("{name}/{PARTITION_METADATA}");
-        self.disk.run_optional(Operation::Sync, &metadata, |dir| {
-            dir.open(&metadata, Open::Existing)?.sync_data()
-        })?;
-        self.disk.run(Operation::Sync, name, |dir| {
-            dir.sync_dir(name)?;
-            dir.sync_dir("")
-        })
-    }
-
-    /// Records that the log's files are synced up to `end`, and returns the recovery point.
-    fn advance_recovery_point(&self, end: &LogEnd, generation: u64) -> Offset {
-        let mut state = self.state.write();
-        // Records that have replaced truncated ones since then are not synced.
-        if state.generation == generation {
-            state.recovery_point = state.recovery_point.max(end.offset);
-            state.durable.advance_synced(end);
-        }
-        state.recovery_point
+        state.recovery_point < state.active().base || self.manifest.is_stale(state.segments.len())
     }
 
     /// Prepares a sync of the whole volume, and returns the state that it makes durable. `None` if the
@@ -178,17 +172,12 @@ impl Log {
             // Closed segments and wrong epochs need files to be written, which only `flush` does.
             let is_simple = !state.closed
                 && state.segment_at(state.recovery_point.plus(-1)) + 1 == state.segments.len()
-                && !self.epochs_dirty.load(Ordering::Acquire);
+                && !self.epoch_checkpoint.is_dirty();
             let before = (state.end(), state.generation, self.dir_changes.unsynced());
             (is_simple.then_some(before)?, Arc::clone(state.active()))
         };
         // A sync of the volume covers only the bytes that have reached the file.
         active.write_buffer(&self.disk).ok().map(|()| before)
-    }
-
-    /// Whether leader epochs have started since [`Self::checkpoint_epochs`].
-    pub fn has_new_epochs(&self) -> bool {
-        self.epochs_behind.load(Ordering::Acquire)
     }
 
     /// Updates `leader-epoch-checkpoint`. A flush does that only if recovery needs it.
@@ -202,46 +191,15 @@ impl Log {
         flusher.write_epochs()
     }
 
-    /// An epoch without records is not stored, because records of the previous one may still follow.
-    pub(crate) fn epochs_with_records(&self) -> Epochs {
-        let state = self.state.read();
-        let mut epochs = state.epochs.clone();
-        epochs.truncate_from_end(state.log_end_offset);
-        epochs
-    }
-
-    pub(crate) fn sync_closed(&self, segment: &Segment, next_base: Offset) -> Result<(), LogError> {
-        segment.sync_batches(&self.disk)?;
-        self.sync_beside(segment, next_base)
-    }
-
-    /// Syncs a segment's indexes, and the producer snapshot at its end.
-    fn sync_beside(&self, segment: &Segment, next_base: Offset) -> Result<(), LogError> {
-        segment.sync(&self.disk, &[Kind::Index, Kind::TimeIndex])?;
-        if segment.has_aborted() {
-            segment.sync(&self.disk, &[Kind::TxnIndex])?;
-        }
-        self.sync_snapshot(next_base)
-    }
-
-    /// Syncs the producer snapshot at `offset`, if there is one.
-    pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<(), LogError> {
-        let snapshot = path(&self.name, offset, ".snapshot");
-        let synced = self.disk.run_optional(Operation::Sync, &snapshot, |dir| {
-            dir.open(&snapshot, Open::Existing)?.sync_data()
-        });
-        synced.map(|_| ())
-    }
-
     /// False only if the log was opened after a clean shutdown and has not changed since.
     pub(crate) fn is_changed(&self) -> bool {
         let state = self.state.read();
         // A truncated log may have grown back to its former end.
         state.generation > 0
             || state.opened_clean_at != Some(state.log_end_offset)
-            || self.epochs_dirty.load(Ordering::Acquire)
+            || self.epoch_checkpoint.is_dirty()
             || self.dir_changes.unsynced().is_some()
-            || self.is_manifest_stale(state.segments.len())
+            || self.manifest.is_stale(state.segments.len())
             || state.segments.iter().any(|segment| segment.damage().is_some())
     }
 
@@ -254,9 +212,9 @@ impl Log {
         self.reattach(Offset::ZERO)?;
         let halted = self.halt();
         self.check_open()?;
-        self.save_producer_owners()?;
+        self.producer_charges.save_owners()?;
         if !self.is_changed() {
-            self.discard();
+            halted.discard();
             return Ok(false);
         }
         let (active, end) = {
@@ -265,14 +223,14 @@ impl Log {
         };
         active.finish(&self.disk)?;
         let producers = self.state.read().producers.snapshot();
-        self.write_snapshot(end, producers)?;
+        self.snapshots.write(end, producers)?;
         // A log that never had a record has nothing that a manifest could protect.
         let has_manifest = self.manifest.exists() || end > Offset::ZERO;
         halted.flusher.write_epochs()?;
         if sync {
             // Each sync delays the disk's other writers. Most records are synced already.
             halted.flusher.flush()?;
-            self.sync_beside(&active, end)?;
+            active.sync_beside(&self.disk, &self.snapshots, end)?;
             if has_manifest {
                 self.manifest.write(&self.disk, &self.name, || self.describe(true))?;
             } else {
@@ -283,31 +241,34 @@ impl Log {
             halted.flusher.flush()?;
         }
         if has_manifest && !sync {
-            self.stage_manifest()?;
+            self.manifest.stage(&self.disk, &self.name, &self.describe(true))?;
         }
-        self.discard();
+        halted.discard();
         Ok(true)
     }
 
     /// Records that all records, and the files that [`Self::finish`] wrote, are durable.
     pub(crate) fn finished(&self) {
         // A failure takes the directory offline, which fails the rest of the shutdown.
-        drop(self.commit_manifest());
+        drop(self.manifest.commit(&self.disk, &self.name));
         let mut state = self.state.write();
         state.recovery_point = state.log_end_offset;
     }
+}
 
+impl Halted<'_> {
     /// Closes the log and releases its files. In-flight operations can no longer open a file by
     /// name, because the name may belong to another log by then.
     pub(crate) fn discard(&self) {
+        let log = self.flusher.log;
         let segments = {
-            let mut state = self.state.write();
+            let mut state = log.state.write();
             state.closed = true;
             state.segments.clone()
         };
-        *self.producer_charges.lock() = Default::default();
+        log.producer_charges.clear();
         for segment in &segments {
-            segment.retire(&self.disk);
+            segment.retire(&log.disk);
         }
     }
 }
@@ -336,9 +297,9 @@ impl LogDirectory {
             let Some((end, generation, changes)) = before else { return log.flush().map(drop) };
             synced.clone()?;
             log.dir_changes.synced(Option::unwrap_or(changes, 0));
-            log.advance_recovery_point(&end, generation);
+            log.state.write().advance_recovery_point(&end, generation);
             let active = Arc::clone(log.state.read().active());
-            log.release_pages(&[], &active, end.position);
+            log.page_cache.release(&log.disk, &log.config, &[], &active, end.position);
             Ok(())
         };
         logs.iter().zip(before).map(flush).collect()

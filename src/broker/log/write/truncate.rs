@@ -1,18 +1,23 @@
 //! Removes records from either end of a log: truncation, DeleteRecords and retention.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use ottla_core::base::Offset;
 
-use super::journal::ALL_SEGMENTS;
+use super::{
+    journal::ALL_SEGMENTS,
+    locks::{LockedFiles, Truncator},
+};
 use crate::{
     cleanup::compact::RECLAIM_MIN_BYTES,
+    config::LogConfig,
     directory::space::unless_no_space,
     error::{Damage, LogError, Operation},
-    integrity::{damage::unless_corrupt, suspect::SuspectFile},
-    partition::Log,
+    fs::disk::Disk,
+    integrity::{damage::unless_corrupt, patch::survey::Survey, suspect::SuspectFile},
+    partition::{Log, State},
     producers::undo::Undo,
-    segment::{Kind, Segment, path},
+    segment::{Kind, Segment},
 };
 
 impl Log {
@@ -22,23 +27,122 @@ impl Log {
     /// # Errors
     /// If the disk fails, or the log is closed.
     pub fn truncate_to(&self, offset: Offset) -> Result<(), LogError> {
-        self.truncate(offset, false)
+        self.truncator()?.truncate(offset, false)
     }
 
     /// Like [`Self::truncate_to`], but keeps the removed records in `*.discarded` files. Only an
     /// operator removes such files.
     pub fn discard_from(&self, offset: Offset) -> Result<(), LogError> {
-        self.truncate(offset, true)
+        self.truncator()?.truncate(offset, true)
     }
 
-    fn truncate(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
-        let (_files, _appender) = (self.lock_files(), self.appender());
+    /// Drops all records; the next one gets `offset`.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn truncate_fully_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
+        self.truncator()?.start_over(offset, false)
+    }
+
+    /// Like [`Self::truncate_fully_and_start_at`], but renames the segments to `*.discarded` instead
+    /// of deleting them. Only an operator removes such files.
+    pub fn discard_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
+        self.truncator()?.start_over(offset, true)
+    }
+
+    /// Raises the log start offset (DeleteRecords) and removes the segments below it.
+    ///
+    /// The new start survives a restart once the directory's checkpoints were written.
+    ///
+    /// # Errors
+    /// `OffsetOutOfRange` if `to` is beyond `high_watermark`, or the failure of the disk.
+    pub fn delete_records(&self, to: Offset, high_watermark: Offset) -> Result<Offset, LogError> {
+        let files = self.lock_files();
         self.check_open()?;
-        self.truncate_locked(offset, keep_files)
+        {
+            let mut state = self.state.write();
+            let end = high_watermark.min(state.log_end_offset);
+            if to > end {
+                let start = state.log_start_offset;
+                return Err(LogError::OffsetOutOfRange { offset: to, start, end });
+            }
+            state.log_start_offset = state.log_start_offset.max(to);
+        }
+        files.remove_below(Offset::ZERO)?;
+        Ok(self.log_start_offset())
     }
 
-    /// The caller holds the files' lock and the `Appender`.
-    pub(crate) fn truncate_locked(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
+    /// Raises the log start offset, at most to the log's end. The next [`Self::apply_retention`]
+    /// removes the segments below it.
+    pub fn raise_start(&self, to: Offset) {
+        let mut state = self.state.write();
+        state.log_start_offset = to.min(state.log_end_offset).max(state.log_start_offset);
+    }
+
+    /// Removes old segments by `retention.ms` and `retention.bytes`, never beyond `high_watermark`.
+    /// Returns their number.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn apply_retention(&self, now_ms: i64, high_watermark: Offset) -> Result<usize, LogError> {
+        self.apply_retention_with(now_ms, true, high_watermark)
+    }
+
+    /// Like [`Self::apply_retention`], but ignores `retention.ms` unless `by_time` is set.
+    pub fn apply_retention_with(
+        &self,
+        now_ms: i64,
+        by_time: bool,
+        high_watermark: Offset,
+    ) -> Result<usize, LogError> {
+        self.maintain_arrivals(now_ms, by_time)?;
+        if let Some(config) = by_time.then(|| self.config()).filter(|config| config.delete) {
+            let checks_all = config.retention_bytes >= 0;
+            self.confirm_ages(now_ms, config.retention_ms, high_watermark, checks_all)?;
+        }
+        let files = self.lock_files();
+        self.check_open()?;
+        // It reads a segment, so it runs before appends are blocked.
+        self.segments().measure_deleted();
+        let appender = self.appender();
+        self.check_open()?;
+        let config = self.config();
+        let before = self.segments().count();
+        if config.delete {
+            let expired =
+                self.state.read().expired(&config, by_time.then_some(now_ms), high_watermark);
+            if expired > 0 {
+                let end = self.log_end_offset();
+                if expired == before {
+                    // The active segment has expired too: an empty one takes its place.
+                    appender.roll(end, now_ms)?;
+                }
+                let mut state = self.state.write();
+                let start = state.segments[expired].base;
+                state.log_start_offset = state.log_start_offset.max(start);
+            }
+        }
+        let (end, has_dead_records) = {
+            let state = self.state.read();
+            let is_empty = state.log_start_offset == state.log_end_offset;
+            let active = state.active().state.lock();
+            let is_mostly_deleted =
+                active.deleted_bytes >= RECLAIM_MIN_BYTES.max(active.size_bytes / 2);
+            (state.log_end_offset, active.size_bytes > 0 && (is_empty || is_mostly_deleted))
+        };
+        if has_dead_records {
+            // Only a closed segment can be removed, now or by the next deletion.
+            appender.roll(end, now_ms)?;
+        }
+        // Appends continue while the segments are synced and removed.
+        drop(appender);
+        files.remove_below(Offset::ZERO)
+    }
+}
+
+impl Truncator<'_> {
+    /// See [`Log::truncate_to`] and [`Log::discard_from`].
+    pub(crate) fn truncate(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
         let (segments, start, end) = {
             let state = self.state.read();
             (state.segments.clone(), state.log_start_offset, state.log_end_offset)
@@ -48,20 +152,20 @@ impl Log {
             let mut state = self.state.write();
             if state.epochs.truncate_from_end(offset) {
                 state.durable.truncate(end);
-                self.epochs_dirty.store(true, Ordering::Release);
+                self.epoch_checkpoint.mark_dirty();
             }
             return Ok(());
         }
         // Outside the critical section, because the buffer may need more space than that can count
         // on. The write is skipped if all records are about to be deleted.
         if offset > start || keep_files {
-            self.write_buffer()?;
+            self.segments().write_buffer()?;
         }
         let _critical = self.disk.critical()?;
         if offset <= start {
             return self.start_over(offset, keep_files);
         }
-        if self.evicted_offsets().is_some_and(|evicted| offset < evicted.end) {
+        if self.evicted().offsets().is_some_and(|evicted| offset < evicted.end) {
             return self.truncate_history(offset, None, keep_files);
         }
         let at = self.state.read().segment_at(offset);
@@ -82,18 +186,20 @@ impl Log {
         // After a crash, replay would otherwise restore them, or recovery would report them as
         // lost.
         self.discard_journaled(if keep_files { &segments } else { &segments[..=at] }, synced)?;
-        self.lower_manifest(end)?;
-        self.lower_checkpoints(end)?;
+        if self.manifest.reaches_beyond(end) {
+            self.write_manifest()?;
+        }
+        self.disk.lower_checkpoints(&self.key, end)?;
         let is_removed = position.is_none() && end == segment.base;
         if let Some(former_end) = discarded_end.filter(|_| !is_removed) {
             let file = SuspectFile::open(&self.disk, segment.path(Kind::Log))?;
-            let to = self.discarded_path(segment, former_end)?;
+            let to = segment.discarded_path(&self.disk, former_end)?;
             file.save_tail(&self.disk, position.unwrap_or(0).into(), &to)?;
             self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
         }
         // Newest first, so that an interrupted truncation leaves no hole.
         for later in segments[at + usize::from(!is_removed)..].iter().rev() {
-            self.remove_segment(later, discarded_end)?;
+            self.files.remove_segment(later, discarded_end)?;
         }
         if let Some(position) = position.filter(|_| is_shortened) {
             let truncated = segment.truncate(&self.disk, position, end);
@@ -106,14 +212,14 @@ impl Log {
         unless_corrupt(&self.disk, active.file(&self.disk, Kind::Log))?;
         // Later snapshots describe removed batches. The syncs precede the next append, so that a
         // crash cannot bring removed files or bytes back among newer records.
-        self.remove_snapshots(|at| at > end)?;
+        self.snapshots.remove(|at| at > end)?;
         self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
         active.sync_batches(&self.disk)?;
-        self.rebuild_producers(self.snapshots()?)?;
+        self.appender.rebuild_producers(self.snapshots.list()?)?;
         if let Some(flusher) = &flusher {
             let producers = self.state.read().producers.snapshot();
-            self.write_snapshot(end, producers)?;
-            self.note_summaries_changed();
+            self.snapshots.write(end, producers)?;
+            self.manifest.mark_stale();
             flusher.flush()?;
         }
         Ok(())
@@ -150,7 +256,7 @@ impl Log {
             Err(LogError::Corrupt { .. }) if segment.damage().is_some() => {
                 let end =
                     self.state.read().spans().find(|(_, end)| *end > offset).map(|(_, end)| end);
-                Ok((None, self.survey(segment, end.unwrap_or(offset))?.batch_start(offset)))
+                Ok((None, Survey::read(self, segment, end.unwrap_or(offset))?.batch_start(offset)))
             }
             found => found,
         }
@@ -179,77 +285,16 @@ impl Log {
         // point.
         state.generation += 1;
         if state.epochs.truncate_from_end(end) {
-            self.epochs_dirty.store(true, Ordering::Release);
+            self.epoch_checkpoint.mark_dirty();
         }
-    }
-
-    /// Keeps later records from `end` on from counting as flushed, compacted or committed.
-    pub(crate) fn lower_checkpoints(&self, end: Offset) -> Result<(), LogError> {
-        let disk = &*self.disk;
-        let checkpoints = [&disk.recovery_points, &disk.cleaner_points, &disk.high_watermarks];
-        checkpoints.iter().try_for_each(|checkpoint| disk.lower(checkpoint, &self.key, end))
-    }
-
-    /// Removes a segment's files. With the log's former end, its records are kept as `*.discarded`.
-    fn remove_segment(
-        &self,
-        segment: &Segment,
-        discarded_end: Option<Offset>,
-    ) -> Result<(), LogError> {
-        let is_damaged = segment.damage().is_some();
-        if let Some(end) = discarded_end.filter(|_| is_damaged || segment.size_bytes() > 0) {
-            segment.retire(&self.disk);
-            let (from, to) = (segment.path(Kind::Log), self.discarded_path(segment, end)?);
-            self.disk.run_optional(Operation::Rename, &from, |dir| dir.rename(&from, &to))?;
-        }
-        if self.evicted_offsets().is_some_and(|evicted| evicted.end == segment.base) {
-            // Its snapshot is the only record of the evicted producers.
-            segment.remove_files(&self.disk)?;
-        } else {
-            segment.remove(&self.disk)?;
-        }
-        if is_damaged {
-            self.disk.report_damage(&self.name);
-        }
-        Ok(())
-    }
-
-    /// A path that no earlier discard has used.
-    fn discarded_path(&self, segment: &Segment, end: Offset) -> Result<String, LogError> {
-        let stem = format!("{}.{}", segment.path(Kind::Log), end.0);
-        let mut path = format!("{stem}.discarded");
-        let mut number = 0;
-        while SuspectFile::open(&self.disk, path.clone())?.len > 0 {
-            number += 1;
-            path = format!("{stem}.{number}.discarded");
-        }
-        Ok(path)
-    }
-
-    /// Drops all records; the next one gets `offset`.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub fn truncate_fully_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
-        let (_files, _appender) = (self.lock_files(), self.appender());
-        self.check_open()?;
-        self.start_over(offset, false)
-    }
-
-    /// Like [`Self::truncate_fully_and_start_at`], but renames the segments to `*.discarded` instead
-    /// of deleting them. Only an operator removes such files.
-    pub fn discard_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
-        let (_files, _appender) = (self.lock_files(), self.appender());
-        self.check_open()?;
-        self.start_over(offset, true)
     }
 
     fn start_over(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
-        if self.evicted_offsets().is_some() {
+        if self.evicted().offsets().is_some() {
             return self.drop_history(offset, keep_files);
         }
         if keep_files {
-            self.write_buffer()?;
+            self.segments().write_buffer()?;
         }
         let _critical = self.disk.critical()?;
         // A flush would open the new segment's files, whose names may still be the old one's.
@@ -275,7 +320,7 @@ impl Log {
             state.undo = Undo::new(offset);
             old
         };
-        self.epochs_dirty.store(true, Ordering::Release);
+        self.epoch_checkpoint.mark_dirty();
         self.discard_journaled(if keep_files { &old } else { &[] }, synced)?;
         // Without a manifest, recovery would miss the offsets before the first segment.
         if self.manifest.exists() || offset.max(old[0].base) > Offset::ZERO {
@@ -286,9 +331,9 @@ impl Log {
         self.disk.lower(&self.disk.log_starts, &self.key, offset)?;
         self.disk.lower(&self.disk.high_watermarks, &self.key, offset)?;
         for segment in old.iter().rev() {
-            self.remove_segment(segment, keep_files.then_some(end))?;
+            self.files.remove_segment(segment, keep_files.then_some(end))?;
         }
-        self.remove_snapshots(|_| true)?;
+        self.snapshots.remove(|_| true)?;
         let segment = Arc::clone(self.state.read().active());
         segment.file(&self.disk, Kind::Log)?;
         self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
@@ -304,174 +349,11 @@ impl Log {
             kept[first..].iter().try_for_each(|segment| segment.sync_batches(&self.disk))
         })
     }
+}
 
-    pub(crate) fn snapshots(&self) -> Result<Vec<Offset>, LogError> {
-        let entries = self.disk.run(Operation::List, &self.name, |dir| dir.list(&self.name))?;
-        let snapshots = entries
-            .iter()
-            .filter_map(|entry| entry.name.strip_suffix(".snapshot")?.parse().ok().map(Offset));
-        Ok(snapshots.collect())
-    }
-
-    pub(crate) fn remove_snapshots(&self, which: impl Fn(Offset) -> bool) -> Result<(), LogError> {
-        for at in self.snapshots()?.into_iter().filter(|at| which(*at)) {
-            let file = path(&self.name, at, ".snapshot");
-            self.disk.run(Operation::Remove, &file, |dir| dir.remove_file(&file))?;
-        }
-        Ok(())
-    }
-
-    /// Raises the log start offset (DeleteRecords) and removes the segments below it.
-    ///
-    /// The new start survives a restart once the directory's checkpoints were written.
-    ///
-    /// # Errors
-    /// `OffsetOutOfRange` if `to` is beyond `high_watermark`, or the failure of the disk.
-    pub fn delete_records(&self, to: Offset, high_watermark: Offset) -> Result<Offset, LogError> {
-        let _files = self.lock_files();
-        self.check_open()?;
-        {
-            let mut state = self.state.write();
-            let end = high_watermark.min(state.log_end_offset);
-            if to > end {
-                let start = state.log_start_offset;
-                return Err(LogError::OffsetOutOfRange { offset: to, start, end });
-            }
-            state.log_start_offset = state.log_start_offset.max(to);
-        }
-        self.remove_below_start()?;
-        Ok(self.log_start_offset())
-    }
-
-    /// Raises the log start offset, at most to the log's end. The next [`Self::apply_retention`]
-    /// removes the segments below it.
-    pub fn raise_start(&self, to: Offset) {
-        let mut state = self.state.write();
-        state.log_start_offset = to.min(state.log_end_offset).max(state.log_start_offset);
-    }
-
-    /// Removes old segments by `retention.ms` and `retention.bytes`, never beyond `high_watermark`.
-    /// Returns their number.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub fn apply_retention(&self, now_ms: i64, high_watermark: Offset) -> Result<usize, LogError> {
-        self.apply_retention_with(now_ms, true, high_watermark)
-    }
-
-    /// Like [`Self::apply_retention`], but ignores `retention.ms` unless `by_time` is set.
-    pub fn apply_retention_with(
-        &self,
-        now_ms: i64,
-        by_time: bool,
-        high_watermark: Offset,
-    ) -> Result<usize, LogError> {
-        self.maintain_arrivals(now_ms, by_time)?;
-        if by_time {
-            self.confirm_expiry(now_ms, high_watermark)?;
-        }
-        let _files = self.lock_files();
-        self.check_open()?;
-        // It reads a segment, so it runs before appends are blocked.
-        self.measure_deleted();
-        let appender = self.appender();
-        self.check_open()?;
-        let config = self.config();
-        let before = self.segment_count();
-        if config.delete {
-            let expired = self.expired(&config, by_time.then_some(now_ms), high_watermark);
-            if expired > 0 {
-                let end = self.log_end_offset();
-                if expired == before {
-                    // The active segment has expired too: an empty one takes its place.
-                    appender.roll(end, now_ms)?;
-                }
-                let mut state = self.state.write();
-                let start = state.segments[expired].base;
-                state.log_start_offset = state.log_start_offset.max(start);
-            }
-        }
-        let (end, has_dead_records) = {
-            let state = self.state.read();
-            let is_empty = state.log_start_offset == state.log_end_offset;
-            let active = state.active().state.lock();
-            let is_mostly_deleted =
-                active.deleted_bytes >= RECLAIM_MIN_BYTES.max(active.size_bytes / 2);
-            (state.log_end_offset, active.size_bytes > 0 && (is_empty || is_mostly_deleted))
-        };
-        if has_dead_records {
-            // Only a closed segment can be removed, now or by the next deletion.
-            appender.roll(end, now_ms)?;
-        }
-        // Appends continue while the segments are synced and removed.
-        drop(appender);
-        self.remove_below_start()
-    }
-
-    /// The part of [`Self::size_bytes`] that is below the log start offset, as of the last retention
-    /// pass. Does no I/O.
-    pub fn deleted_bytes(&self) -> u64 {
-        let state = self.state.read();
-        let first = state.segments[0].state.lock();
-        first.deleted_bytes.min(first.size_bytes).into()
-    }
-
-    /// Finds the log start offset in its segment. The caller holds the files' lock.
-    fn measure_deleted(&self) {
-        let (segment, start) = {
-            let state = self.state.read();
-            let start = state.log_start_offset;
-            (Arc::clone(&state.segments[state.segment_at(start)]), start)
-        };
-        // Damage must not stop retention. The scrub and readers report it.
-        if segment.base < start
-            && segment.damage().is_none()
-            && let Ok(Some(first)) = segment.locate(&self.disk, start)
-        {
-            segment.state.lock().deleted_bytes = first.position as u32;
-        }
-    }
-
-    /// The number of segments, from the oldest on, that retention may remove.
-    fn expired(
-        &self,
-        config: &crate::config::LogConfig,
-        now_ms: Option<i64>,
-        high_watermark: Offset,
-    ) -> usize {
-        let state = self.state.read();
-        let mut excess = if config.retention_bytes >= 0 {
-            let sizes = state.segments.iter().map(|segment| i64::from(segment.size_bytes()));
-            sizes.sum::<i64>() - config.retention_bytes
-        } else {
-            -1
-        };
-        let mut expired = 0;
-        for (segment, end) in state.spans() {
-            let size = i64::from(segment.size_bytes());
-            let too_old = config.retention_ms >= 0
-                && now_ms
-                    .and_then(|now_ms| state.retained_ms(segment, end, now_ms))
-                    .is_some_and(|age_ms| age_ms > config.retention_ms);
-            // Retention by size never takes the log below `retention.bytes`.
-            let too_much = excess >= size;
-            // Only a prefix can be removed, so the first segment that stays ends the search.
-            if end > high_watermark || end == segment.base || !(too_old || too_much) {
-                break;
-            }
-            excess -= size;
-            expired += 1;
-        }
-        expired
-    }
-
-    /// Removes the segments that are wholly below the log start offset, and returns their number.
-    /// The caller holds the files' lock.
-    fn remove_below_start(&self) -> Result<usize, LogError> {
-        self.remove_below(Offset::ZERO)
-    }
-
-    /// Like [`Self::remove_below_start`], and also evicts the segments before the one at `evict_below`.
+impl LockedFiles<'_> {
+    /// Removes the segments that are wholly below the log start offset, evicts those before the one at
+    /// `evict_below`, and returns their number.
     pub(crate) fn remove_below(&self, evict_below: Offset) -> Result<usize, LogError> {
         // A power cut can undo the removal. If a segment then returned without its end, recovery would
         // truncate the log there, so only synced segments are removed.
@@ -485,7 +367,7 @@ impl Log {
         unsynced.iter().try_for_each(|segment| segment.sync_batches(&self.disk))?;
         if kept_from > 0 && kept_base >= self.recovery_point() {
             // It becomes the only record of the earlier producers, and no later flush syncs it.
-            self.sync_snapshot(kept_base)?;
+            self.snapshots.sync(kept_base)?;
         }
         let (removed, is_evicted_range_shorter) = {
             let mut state = self.state.write();
@@ -498,7 +380,7 @@ impl Log {
             if has_moved {
                 // A clean shutdown must leave the same epochs in the manifest and in the checkpoint.
                 state.opened_clean_at = None;
-                self.epochs_dirty.store(true, Ordering::Release);
+                self.epoch_checkpoint.mark_dirty();
             }
             (
                 removed,
@@ -521,5 +403,72 @@ impl Log {
         self.dir_changes.add();
         self.restore_producers()?;
         Ok(removed.len())
+    }
+
+    /// Removes a segment's files. With the log's former end, its records are kept as `*.discarded`.
+    fn remove_segment(
+        &self,
+        segment: &Segment,
+        discarded_end: Option<Offset>,
+    ) -> Result<(), LogError> {
+        let is_damaged = segment.damage().is_some();
+        if let Some(end) = discarded_end.filter(|_| is_damaged || segment.size_bytes() > 0) {
+            segment.retire(&self.disk);
+            let (from, to) = (segment.path(Kind::Log), segment.discarded_path(&self.disk, end)?);
+            self.disk.run_optional(Operation::Rename, &from, |dir| dir.rename(&from, &to))?;
+        }
+        if self.evicted().offsets().is_some_and(|evicted| evicted.end == segment.base) {
+            // Its snapshot is the only record of the evicted producers.
+            segment.remove_files(&self.disk)?;
+        } else {
+            segment.remove(&self.disk)?;
+        }
+        if is_damaged {
+            self.disk.report_damage(&self.name);
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// The number of segments, from the oldest on, that retention may remove.
+    fn expired(&self, config: &LogConfig, now_ms: Option<i64>, high_watermark: Offset) -> usize {
+        let mut excess = if config.retention_bytes >= 0 {
+            let sizes = self.segments.iter().map(|segment| i64::from(segment.size_bytes()));
+            sizes.sum::<i64>() - config.retention_bytes
+        } else {
+            -1
+        };
+        let mut expired = 0;
+        for (segment, end) in self.spans() {
+            let size = i64::from(segment.size_bytes());
+            let too_old = config.retention_ms >= 0
+                && now_ms
+                    .and_then(|now_ms| self.retained_ms(segment, end, now_ms))
+                    .is_some_and(|age_ms| age_ms > config.retention_ms);
+            // Retention by size never takes the log below `retention.bytes`.
+            let too_much = excess >= size;
+            // Only a prefix can be removed, so the first segment that stays ends the search.
+            if end > high_watermark || end == segment.base || !(too_old || too_much) {
+                break;
+            }
+            excess -= size;
+            expired += 1;
+        }
+        expired
+    }
+}
+
+impl Segment {
+    /// A path that no earlier discard has used.
+    fn discarded_path(&self, disk: &Disk, end: Offset) -> Result<String, LogError> {
+        let stem = format!("{}.{}", self.path(Kind::Log), end.0);
+        let mut path = format!("{stem}.discarded");
+        let mut number = 0;
+        while SuspectFile::open(disk, path.clone())?.len > 0 {
+            number += 1;
+            path = format!("{stem}.{number}.discarded");
+        }
+        Ok(path)
     }
 }

@@ -70,7 +70,7 @@ pub(super) async fn open(
             }
             Err(error) => return Err(OpenError::Log(error).into()),
         };
-        let mut meta = log.meta();
+        let mut meta = log.ownership().meta();
         if let Some(other) = meta.take_if(|meta| meta.node_id != config.node_id) {
             let (location, found, node) = (log.location(), other.node_id, config.node_id);
             Label::of(&log).check_node(node, has_joined(seams).await?)?;
@@ -157,6 +157,6 @@ async fn write_meta(
     blocking: &Blocking,
 ) -> Result<(), StartError> {
     let (directories, log) = (std::slice::from_ref(log), Arc::clone(log));
-    let written = with_space(blocking, directories, move || log.set_meta(meta)).await?;
+    let written = with_space(blocking, directories, move || log.ownership().set_meta(meta)).await?;
     if is_needed { Ok(written?) } else { Ok(()) }
 }

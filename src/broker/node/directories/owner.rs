@@ -20,7 +20,11 @@ pub(crate) struct Label {
 
 impl Label {
     pub(crate) fn of(log: &LogDirectory) -> Self {
-        Self { location: log.location(), meta: log.meta(), has_logs: !log.found().is_empty() }
+        Self {
+            location: log.location(),
+            meta: log.ownership().meta(),
+            has_logs: !log.found().is_empty(),
+        }
     }
 
     pub(crate) fn cluster(&self) -> Option<ClusterId> {

@@ -60,7 +60,7 @@ pub(super) async fn node(context: &Context, metrics: &Registry) -> (NodeSample, 
     };
     for replica in context.partitions.all().iter().filter(|replica| !replica.storage().is_offline())
     {
-        sample.log_bytes += replica.log().size_bytes();
+        sample.log_bytes += replica.log().segments().size_bytes();
         if replica.state().leader_epoch().is_some() {
             let lag = replica.lags().iter().map(|(_, lag)| lag.records).max().unwrap_or(0);
             sample.replica_lag_records = sample.replica_lag_records.max(lag);

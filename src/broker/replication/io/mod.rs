@@ -262,7 +262,7 @@ impl Partitions {
                 // A failure takes the directory offline, which logs it.
                 drop(directory.enable_journal(bytes, high ^ low));
                 own.policy.lock().plan().apply_to(&directory);
-                directory.set_buffer_memory(buffer_bytes as u64);
+                directory.buffering().set_memory(buffer_bytes as u64);
             });
         }
     }
@@ -368,12 +368,12 @@ mod tests {
             if sequence == 2 {
                 before.checkpoint();
                 assert!(
-                    directory.has_retired_journal() && all[0].log().recovery_point() < Offset(3)
+                    directory.journal().has_retired() && all[0].log().recovery_point() < Offset(3)
                 );
             }
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
-        assert!(!directory.has_retired_journal());
+        assert!(!directory.journal().has_retired());
         assert!(all.iter().all(|partition| partition.log().recovery_point() == Offset(4)));
         dir.crash(1);
         let after = node(&dir, 3).await;

@@ -191,9 +191,10 @@ impl DirectoryIo {
         self.note_flush_started(&requests);
         let logs: Vec<_> = requests.iter().map(FlushRequest::log).collect();
         let committed = self.directory.upgrade().map_or(Ok(Vec::new()), |directory| {
-            let journaled_bytes = directory.journaled_bytes();
+            let journaled_bytes = directory.journal().committed_bytes();
             let committed = directory.commit(&logs);
-            let flush = flush_of(&requests, directory.journaled_bytes() - journaled_bytes);
+            let flush =
+                flush_of(&requests, directory.journal().committed_bytes() - journaled_bytes);
             self.tell_policy(|policy| policy.handle_committed(flush, started, Instant::now()));
             self.write_back(&directory, &logs);
             committed
@@ -262,7 +263,7 @@ impl DirectoryIo {
         let logs: Vec<_> = requests.iter().map(FlushRequest::log).collect();
         let started = Instant::now();
         self.note_flush_started(&requests);
-        let bytes = logs.iter().map(|log| log.unflushed_bytes()).sum();
+        let bytes = logs.iter().map(|log| log.segments().unflushed_bytes()).sum();
         let outcomes = match together {
             Some(directory) => directory.flush_all(&logs),
             None => logs.iter().map(|log| log.flush().map(drop)).collect(),
@@ -298,7 +299,7 @@ impl DirectoryIo {
 
 impl Plan {
     pub(super) fn apply_to(self, directory: &LogDirectory) {
-        directory.set_journal_append_max(self.journal_max_bytes);
+        directory.journal().set_append_max(self.journal_max_bytes);
         directory.set_synced_each_max(self.synced_each_max);
     }
 }

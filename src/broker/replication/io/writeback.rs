@@ -66,9 +66,10 @@ impl DirectoryIo {
     /// Starts the work that is due after `logs` were committed.
     pub(super) fn write_back(self: &Arc<Self>, directory: &LogDirectory, logs: &[Arc<Log>]) {
         let due_bytes = self.policy.lock().plan().writeback_bytes;
-        let is_due = |log: &&Arc<Log>| due_bytes.is_some_and(|due| log.unsynced_bytes() >= due);
+        let is_due =
+            |log: &&Arc<Log>| due_bytes.is_some_and(|due| log.segments().unsynced_bytes() >= due);
         let due: Vec<_> = logs.iter().filter(is_due).collect();
-        if due.is_empty() && !directory.has_retired_journal() {
+        if due.is_empty() && !directory.journal().has_retired() {
             return;
         }
         let mut state = self.writeback.lock();
@@ -84,12 +85,12 @@ impl DirectoryIo {
         self.writeback.lock().checkpoints = true;
         // The next commit starts the work. If none follows, the next checkpoint finds the directory
         // quiet and frees the file itself.
-        directory.retire_journal();
+        directory.journal().retire();
     }
 
     async fn run_writeback(self: Arc<Self>) {
         while let Some(directory) = self.directory.upgrade() {
-            let has_retired = directory.has_retired_journal();
+            let has_retired = directory.journal().has_retired();
             // Not held over the waits below, so that this task does not keep the directory locked.
             drop(directory);
             let next = if has_retired { None } else { self.writeback.lock().due.pop() };
@@ -107,9 +108,11 @@ impl DirectoryIo {
     /// Syncs the logs of the retired journal file and frees it. Returns whether that succeeded.
     async fn free_retired(self: &Arc<Self>) -> bool {
         let Some(directory) = self.directory.upgrade() else { return false };
-        let Ok(logs) = self.flush.run(move || directory.retired_logs()).await else { return false };
+        let Ok(logs) = self.flush.run(move || directory.journal().retired_logs()).await else {
+            return false;
+        };
         let fill =
-            || self.directory.upgrade().map_or(100, |directory| directory.journal_fill_percent());
+            || self.directory.upgrade().map_or(100, |directory| directory.journal().fill_percent());
         let count = logs.len() as u64;
         let is_gradual = self.policy.lock().plan().writeback_bytes.is_some();
         for (done, log) in (0..).zip(logs).filter(|_| is_gradual) {

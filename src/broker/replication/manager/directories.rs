@@ -88,7 +88,8 @@ impl Partitions {
     /// Whether the disk is gone that had a replica which the image has in `registered`. Where that names
     /// none, the node had one disk, by which it is known since it registered last.
     pub(crate) fn has_lost(&self, image: &MetadataImage, registered: DirectoryId) -> bool {
-        let own: Vec<_> = self.config.directories.iter().filter_map(|one| one.meta()).collect();
+        let own: Vec<_> =
+            self.config.directories.iter().filter_map(|one| one.ownership().meta()).collect();
         let is_own = |id: &DirectoryId| own.iter().any(|meta| meta.directory_id == *id);
         if registered != directory::UNASSIGNED {
             return !is_own(&registered);
@@ -122,7 +123,7 @@ impl Partitions {
     ) -> Result<Arc<LogDirectory>, PlaceError> {
         let directories = &self.config.directories;
         let is_named = |one: &&Arc<LogDirectory>| {
-            one.meta().is_some_and(|meta| meta.directory_id == registered)
+            one.ownership().meta().is_some_and(|meta| meta.directory_id == registered)
         };
         let holds = |one: &&Arc<LogDirectory>| {
             one.log(topic, id.partition).is_some_and(|log| log.topic_id() == id.topic)
@@ -133,7 +134,7 @@ impl Partitions {
             |one: &&Arc<LogDirectory>| holds(one) && (named.is_none() || one.failure().is_none());
         let held = named.filter(holds).or_else(|| directories.iter().find(has));
         let offline = directories.iter().find(|directory| directory.failure().is_some());
-        if held.is_none() && named.is_some_and(|one| one.has_moved(topic, id.partition)) {
+        if held.is_none() && named.is_some_and(|one| one.moved().has(topic, id.partition)) {
             let location = offline
                 .map_or_else(|| "the directory it moved to".to_owned(), |one| one.location());
             return Err(PlaceError::Hidden { location });
@@ -148,7 +149,9 @@ impl Partitions {
             return Err(PlaceError::Hidden { location: offline.location() });
         }
         // Only the directory that lost a log can record that its successor is incomplete.
-        if let Some(former) = self.working_directories().find(|one| one.misses(topic, id)) {
+        if let Some(former) =
+            self.working_directories().find(|one| one.inventory().misses(topic, id))
+        {
             return Ok(Arc::clone(former));
         }
         let chosen = self.moves.choice(topic, id.partition);
@@ -200,7 +203,7 @@ impl Partitions {
             return false;
         };
         let named = self.working_directory(known.directory(node));
-        named.is_some_and(|one| one.has_moved(&topic.name, id.partition))
+        named.is_some_and(|one| one.moved().has(&topic.name, id.partition))
             && known.isr.iter().any(|other| *other != node)
     }
 
@@ -208,7 +211,7 @@ impl Partitions {
     pub(crate) fn working_directory(&self, id: Option<DirectoryId>) -> Option<&Arc<LogDirectory>> {
         let id = id?;
         self.working_directories()
-            .find(|one| one.meta().is_some_and(|meta| meta.directory_id == id))
+            .find(|one| one.ownership().meta().is_some_and(|meta| meta.directory_id == id))
     }
 
     /// The directory that holds the replica.
@@ -218,6 +221,6 @@ impl Partitions {
         let holds = |directory: &&Arc<LogDirectory>| {
             directory.log(topic, index).is_some_and(|log| Arc::ptr_eq(&log, &partition.log()))
         };
-        Some(directories.find(holds)?.meta()?.directory_id)
+        Some(directories.find(holds)?.ownership().meta()?.directory_id)
     }
 }

@@ -63,7 +63,7 @@ impl FoundLog {
                 "a log was moved here without a clean shutdown, and the journal of its former \
                  directory is unavailable; the replica counts as incomplete. See `ottla topic damage`"
             );
-            directory.suspect_lost_tail(name, known.id)?;
+            directory.inventory().suspect_lost_tail(name, known.id)?;
         }
         let config = Arc::clone(&self.config);
         directory.load_without_expiry(name, config, self.redundancy, now_ms).map(drop)

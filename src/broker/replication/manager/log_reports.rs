@@ -114,11 +114,12 @@ pub fn log_report(
     let start = log.log_start_offset();
     let end = log.log_end_offset();
     let lost_tail = log.lost_tail();
-    let mut epochs = log.leader_epochs();
+    let mut epochs = log.epochs().all();
     // An epoch without records must not raise this log's rank in the election.
     epochs.retain(|one| one.start_offset < end);
     let newest = epochs[epochs.len().saturating_sub(REPORTED_EPOCHS)..].iter();
-    let damaged_below = log.damaged_ranges().iter().map(|range| range.offsets.end.0).max();
+    let damaged_below =
+        log.segments().damaged_ranges().iter().map(|range| range.offsets.end.0).max();
     LogReport {
         partition: id.into(),
         leader_epoch: leader_epoch.0,

@@ -325,14 +325,14 @@ impl Partitions {
         };
         // These syncs raise the recovery points, which bounds recovery and lets closed segments be
         // compacted. A failure takes the directory offline and is logged there.
-        if directory.is_buffering() {
+        if directory.buffering().is_on() {
             self.io_of(directory).checkpoint_gradually(directory);
         } else {
             drop(directory.reclaim_journal());
         }
         let unflushed = directory.logs().into_iter().filter(|log| log.has_unflushed_segments());
         unflushed.for_each(|log| drop(log.flush()));
-        let elected = directory.logs().into_iter().filter(|log| log.has_new_epochs());
+        let elected = directory.logs().into_iter().filter(|log| log.epochs().needs_checkpoint());
         elected.for_each(|log| drop(log.checkpoint_epochs()));
         let written = directory
             .checkpoint()

@@ -107,14 +107,14 @@ impl Move {
     /// A copy of a damaged log would hide the damage, so the move pauses until it is repaired.
     fn waits_for_repair(&self) -> bool {
         let log = self.partition.log();
-        log.is_damaged() && !log.is_offline() && self.to.failure().is_none()
+        log.segments().is_damaged() && !log.is_offline() && self.to.failure().is_none()
     }
 
     /// About how many bytes the copy misses.
     #[must_use]
     pub fn left_bytes(&self) -> u64 {
         let log = self.partition.log();
-        log.bytes_from(self.future.log_end_offset().max(log.local_start_offset()))
+        log.segments().bytes_from(self.future.log_end_offset().max(log.local_start_offset()))
     }
 }
 
@@ -233,7 +233,7 @@ impl Partitions {
     fn take_up_move(&self, partition: Arc<Partition>, future: Arc<Log>, to: Arc<LogDirectory>) {
         let id = partition.id();
         // Suspends compaction for the copy. If one is running, `step` tries again.
-        let turn = partition.log().begin_copy();
+        let turn = CopyTurn::begin(&partition.log());
         let one = Move { partition, future, to, busy: tokio::sync::Mutex::new(turn) };
         self.moves.under_way.write().insert(id, Arc::new(one));
         self.moves.started.notify_one();
@@ -304,7 +304,7 @@ impl Partitions {
             return Ok(Stepped::Waits);
         }
         if turn.is_none() {
-            *turn = source.begin_copy();
+            *turn = CopyTurn::begin(&source);
         }
         if turn.is_none() {
             return Ok(Stepped::Waits);
@@ -349,7 +349,7 @@ impl Partitions {
         let mut directories = self.directories().iter();
         // An earlier move must be in the metadata first. Otherwise a restart could not tell which
         // log is current.
-        if self.directories().iter().any(|one| one.has_moved(&topic, index)) {
+        if self.directories().iter().any(|one| one.moved().has(&topic, index)) {
             return Ok(false);
         }
         let log = one.partition.log();
@@ -375,7 +375,7 @@ impl Partitions {
                     %topic, partition = %index, to = one.to.location(),
                     "moved a replica to another log directory"
                 );
-                if let Some(meta) = one.to.meta() {
+                if let Some(meta) = one.to.ownership().meta() {
                     let id = one.partition.id();
                     self.misplaced.send_modify(|misplaced| {
                         misplaced.insert(id, meta.directory_id);
@@ -463,7 +463,7 @@ impl Partitions {
         ids: &[TopicPartition],
     ) -> Result<(), BlockingStopped> {
         let left: Vec<_> =
-            self.working_directories().filter(|one| !one.moved().is_empty()).collect();
+            self.working_directories().filter(|one| !one.moved().names().is_empty()).collect();
         if left.is_empty() {
             return Ok(());
         }
@@ -480,8 +480,8 @@ impl Partitions {
             }
             // A log can be marked as moved before its copy has taken over. It is then still in use.
             let elsewhere = left.iter().filter(|one| {
-                one.has_moved(topic, id.partition)
-                    && one.meta().map(|meta| meta.directory_id) != said
+                one.moved().has(topic, id.partition)
+                    && one.ownership().meta().map(|meta| meta.directory_id) != said
             });
             for directory in elsewhere {
                 let own = Arc::clone(directory);
@@ -501,7 +501,7 @@ impl Partitions {
         let node = self.config.node.node_id;
         let mut gone = Vec::new();
         for directory in self.working_directories() {
-            for name in directory.moved() {
+            for name in directory.moved().names() {
                 let is_own = split(&name).is_some_and(|(topic, index)| {
                     let topic = image.topic_by_name(topic);
                     let partition = topic.and_then(|topic| topic.partition(index));

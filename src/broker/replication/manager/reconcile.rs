@@ -325,7 +325,7 @@ impl Partitions {
             let target = Arc::clone(&directory);
             let job = move || {
                 if is_starting {
-                    directory.measure_space();
+                    directory.volume().measure();
                 }
                 let create = |one: NewReplica| (one.create(&directory, is_starting, now_ms), one);
                 batch.into_iter().map(create).collect::<Vec<_>>()
@@ -477,7 +477,7 @@ impl Partitions {
         for directory in self.directories() {
             let has_files = |partition: &&Arc<Partition>| {
                 directory.stores(&partition.log())
-                    || directory.has_moved(partition.topic(), partition.id().partition)
+                    || directory.moved().has(partition.topic(), partition.id().partition)
             };
             let gone: Vec<_> = gone.iter().filter(has_files).cloned().collect();
             if !gone.is_empty() {
@@ -535,7 +535,8 @@ impl NewReplica {
     ) -> Result<(Arc<Log>, Offset), CreateError> {
         let Self { id, topic, config, is_only } = self;
         // A loss must be recorded in its log before the node registers.
-        let may_be_lost = *is_only || directory.is_outdated() || directory.misses(topic, *id);
+        let may_be_lost =
+            *is_only || directory.is_outdated() || directory.inventory().misses(topic, *id);
         if !(is_starting && may_be_lost) && directory.log(topic, id.partition).is_none() {
             directory.admit(Writer::Replica, NEW_LOG_BYTES)?;
         }

@@ -114,7 +114,7 @@ impl Partitions {
         };
         let describe = |(id, partition): (TopicPartition, Option<Arc<crate::Partition>>)| {
             let log = partition.map(|partition| partition.log());
-            let bytes = log.as_ref().map_or(0, |log| log.size_bytes());
+            let bytes = log.as_ref().map_or(0, |log| log.segments().size_bytes());
             Lost { id, bytes, directory: log.as_ref().and_then(directory_of) }
         };
         lost.map(describe).collect()
@@ -139,7 +139,7 @@ impl Partitions {
     ) -> Vec<(TopicPartition, DirectoryId)> {
         let room = |(directory, volume): (Arc<LogDirectory>, Option<Space>)| {
             let volume = volume?;
-            let meta = directory.meta()?;
+            let meta = directory.ownership().meta()?;
             Some(Room { directory: meta.directory_id, bytes: volume.room_bytes(), volume })
         };
         let mut rooms: Vec<Room> = spaces.into_iter().filter_map(room).collect();
@@ -148,10 +148,10 @@ impl Partitions {
             placed.remove(&one.id);
         }
         placed.retain(|id, (_, bytes)| {
-            self.lookup(*id).is_some_and(|one| one.log().size_bytes() < *bytes)
+            self.lookup(*id).is_some_and(|one| one.log().segments().size_bytes() < *bytes)
         });
         let coming = placed.iter().map(|(id, (directory, bytes))| {
-            let arrived = self.lookup(*id).map_or(0, |one| one.log().size_bytes());
+            let arrived = self.lookup(*id).map_or(0, |one| one.log().segments().size_bytes());
             (*directory, bytes.saturating_sub(arrived))
         });
         reserve(&mut rooms, coming);
@@ -198,7 +198,7 @@ impl Partitions {
             };
             let said = image.partition(*id).and_then(|partition| partition.directory(node));
             let named = self.working_directory(said);
-            if named.is_some_and(|one| !one.has_moved(partition.topic(), id.partition)) {
+            if named.is_some_and(|one| !one.moved().has(partition.topic(), id.partition)) {
                 partition.rest();
                 self.forget(*id);
             }

@@ -40,7 +40,7 @@ impl Partitions {
         image: &MetadataImage,
     ) -> Result<(), BlockingStopped> {
         let node = self.config.node.node_id;
-        let id = directory.meta().map(|meta| meta.directory_id);
+        let id = directory.ownership().meta().map(|meta| meta.directory_id);
         // After a quorum recovery, the metadata may lack topics and assignments that this node had.
         let known = image.broker(node).filter(|known| known.recovered_at().is_none());
         let was_there = id.zip(known).is_some_and(|(id, known)| known.has_online(id));
@@ -76,7 +76,7 @@ impl Partitions {
         let directory = Arc::clone(directory);
         let put_away = move || {
             // A failure takes the directory offline and is logged there.
-            drop(directory.finish_claims());
+            drop(directory.ownership().finish_claims());
             let mut deleted = Vec::new();
             let mut errors = Vec::new();
             for (topic, partition, kept) in &strays {
@@ -127,8 +127,9 @@ impl Partitions {
                     image.partition(id)
                 });
                 let assigned = partition.and_then(|partition| partition.directory(node));
-                let is_assigned =
-                    |one: &LogDirectory| one.meta().map(|meta| meta.directory_id) == assigned;
+                let is_assigned = |one: &LogDirectory| {
+                    one.ownership().meta().map(|meta| meta.directory_id) == assigned
+                };
                 let is_only = partition.is_some_and(|partition| *partition.replicas == [node]);
                 let is_kept = if is_only && is_stand_in(&log, &of) != is_stand_in(&of, &log) {
                     is_stand_in(&of, &log)
@@ -184,16 +185,18 @@ impl Partitions {
         is_loaded: impl Fn(&str) -> bool,
     ) -> Result<(), BlockingStopped> {
         for directory in self.working_directories() {
-            let obsolete = directory.unopened_logs().into_iter().filter(|(name, id)| {
-                let known = self.known_topic(image, name).filter(|known| known.is_replica);
-                is_loaded(name) || known.is_none_or(|known| ![known.id, TopicId::NONE].contains(id))
-            });
+            let obsolete =
+                directory.inventory().unopened_logs().into_iter().filter(|(name, id)| {
+                    let known = self.known_topic(image, name).filter(|known| known.is_replica);
+                    is_loaded(name)
+                        || known.is_none_or(|known| ![known.id, TopicId::NONE].contains(id))
+                });
             let names: Vec<_> = obsolete.map(|(name, _)| name).collect();
             if !names.is_empty() {
                 let pool = &self.io_of(directory).background;
                 let directory = Arc::clone(directory);
                 // A failure takes the directory offline and is logged there.
-                pool.run(move || drop(directory.release(names))).await?;
+                pool.run(move || drop(directory.inventory().release(names))).await?;
             }
         }
         Ok(())
@@ -204,9 +207,9 @@ impl Partitions {
 fn is_stand_in(log: &Log, original: &Log) -> bool {
     let start = log.log_start_offset();
     let lacks_start =
-        log.damaged_ranges().first().is_some_and(|range| range.offsets.start == start);
+        log.segments().damaged_ranges().first().is_some_and(|range| range.offsets.start == start);
     let is_unused = log.lost_tail().is_some() || log.log_end_offset() == original.log_end_offset();
-    log.log_end_offset().0 == 0 || (lacks_start && is_unused && !original.is_damaged())
+    log.log_end_offset().0 == 0 || (lacks_start && is_unused && !original.segments().is_damaged())
 }
 
 #[cfg(test)]
@@ -287,7 +290,7 @@ mod tests {
     /// Starts on `dir`, removes deleted logs and stops. Returns the end offset of `t-0`, if it is served.
     async fn restart(dir: &SimDir, image: &MetadataImage) -> Option<Offset> {
         let partitions = opened(std::slice::from_ref(dir), image).await;
-        partitions.directories()[0].sweep().unwrap();
+        partitions.directories()[0].ownership().sweep().unwrap();
         assert!(partitions.failure().is_none(), "{:?}", partitions.failure());
         let end = partitions.all().first().map(|partition| partition.log().log_end_offset());
         partitions.close();
@@ -369,7 +372,10 @@ mod tests {
         let theirs = LogDirectory::open(Arc::new(dir.clone())).unwrap();
         let (cluster_id, directory_id) =
             (Some(ClusterId(Uuid::from_u128(3))), DirectoryId::default());
-        theirs.set_meta(MetaProperties { cluster_id, node_id: NodeId(1), directory_id }).unwrap();
+        theirs
+            .ownership()
+            .set_meta(MetaProperties { cluster_id, node_id: NodeId(1), directory_id })
+            .unwrap();
         let create = |topic| theirs.create(topic, PartitionIndex(0), TOPIC, Arc::default(), NOW_MS);
         create("live").unwrap();
         let deleted = create("deleted").unwrap();
@@ -391,7 +397,7 @@ mod tests {
         partitions.reconcile(&image(TOPIC, 1)).await.unwrap();
         append(&partitions.all()[0]).await;
         partitions.reconcile(&without_topics()).await.unwrap();
-        assert_eq!(partitions.directories()[0].sweep().unwrap(), 1);
+        assert_eq!(partitions.directories()[0].ownership().sweep().unwrap(), 1);
         assert_eq!(foreign_files(&dir).len(), 1);
     }
 

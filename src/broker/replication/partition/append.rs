@@ -218,7 +218,7 @@ impl Inner {
 
     /// Notifies the fetches that the high watermark has risen from `former`.
     pub(super) fn handle_committed(&mut self, former: Offset, log: &Log) {
-        if log.release_transactions(self.high_watermark) {
+        if log.producers().high_watermark_moved(self.high_watermark) {
             // The last stable offset may have passed many more bytes than the marker has.
             self.fetches.handle_change();
         }

@@ -15,7 +15,7 @@ impl Partition {
             && following.core.session() == Some(session)
             && following.core.is_following()
         {
-            self.log().adopt_arrivals(arrivals);
+            self.log().arrivals().adopt(arrivals);
         }
     }
 }

@@ -389,7 +389,7 @@ impl Partition {
         };
         // If damage holds the LSO back, an empty response would pass for the end of the partition.
         if (offsets.visible_end(isolation)..high_watermark).contains(&from) {
-            self.storage.borrow_log().check_producers_known()?;
+            self.storage.borrow_log().producers().check_known()?;
         }
         let mut read = PartitionRead::without_records(offsets, request);
         let limits =
@@ -526,7 +526,7 @@ impl Inner {
         storage: &ReplicaStorage,
         high_watermark: Offset,
     ) -> Offset {
-        let unstable = storage.borrow_log().first_unstable_offset(high_watermark);
+        let unstable = storage.borrow_log().producers().first_unstable_offset(high_watermark);
         unstable.map_or(high_watermark, |first| first.min(high_watermark))
     }
 

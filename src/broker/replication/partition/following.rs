@@ -86,7 +86,7 @@ impl Partition {
             }
             if answer == Answer::Agreed && following.core.session() == Some(session) {
                 // This leader may have other records at those offsets. Its own times follow.
-                self.log().expect_arrivals(Arrivals::default());
+                self.log().arrivals().expect(Arrivals::default());
             }
             following.core.handle_answer(session, answer, &*self.log(), now_ms);
         }
@@ -202,7 +202,7 @@ impl Partition {
             }
             Some(Change::Truncate(to)) => self.cut(inner, move |log| truncate(log, to, committed)),
             Some(Change::Discard(from)) => {
-                self.cut(inner, move |log| log.discard_from(log.before_evicted(from)));
+                self.cut(inner, move |log| log.discard_from(log.evicted().truncation_point(from)));
             }
             Some(Change::Install(history)) => self.cut(inner, move |log| install(log, &history)),
             Some(Change::Rebuild) => {
@@ -421,9 +421,9 @@ impl Inner {
         let log = storage.log();
         // No other replica knows an epoch without records. The leader would demand a truncation for
         // it, or restart an empty log.
-        log.forget_empty_epoch();
-        log.set_unread(true);
-        if let Some(epoch) = log.latest_epoch().filter(|epoch| *epoch > leader_epoch) {
+        log.epochs().forget_empty();
+        log.page_cache().set_unread(true);
+        if let Some(epoch) = log.epochs().latest().filter(|epoch| *epoch > leader_epoch) {
             let log = log.name();
             error!(
                 log, %epoch, %leader_epoch,
@@ -467,7 +467,7 @@ fn truncate(log: &Log, to: Offset, committed: Offset) -> Result<(), LogError> {
     if is_whole {
         return start_at(log, to, committed);
     }
-    log.truncate_to(log.before_evicted(to))
+    log.truncate_to(log.evicted().truncation_point(to))
 }
 
 fn install(log: &Log, history: &History) -> Result<(), LogError> {

@@ -15,7 +15,7 @@ impl Partition {
     pub fn history(&self, from: Offset) -> Vec<(LeaderEpoch, Offset)> {
         let log = self.log();
         let confirmed = self.state.confirmed_epoch();
-        let (epochs, log_end) = log.epochs_and_end();
+        let (epochs, log_end) = log.epochs().all_and_end();
         let ends = epochs.iter().skip(1).map(|next| next.start_offset).chain([log_end]);
         let spans = epochs.iter().map(|start| start.epoch).zip(ends);
         // Checked on both sides of the read. If the role changed in between, the end may belong to

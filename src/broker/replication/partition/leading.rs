@@ -371,7 +371,7 @@ impl Partition {
         }
         if answer == Answer::Agreed {
             // Between the response and the first push.
-            let arrivals = self.log().arrivals();
+            let arrivals = self.log().arrivals().local();
             if !arrivals.is_empty() {
                 stream.send_history(ArrivalsReply(session, arrivals).encode());
             }

@@ -51,7 +51,7 @@ impl Partition {
             if matches!(outcome, Some(Ok(()))) {
                 // The appended batches were committed, and so was everything before them.
                 inner.high_watermark = log.log_end_offset();
-                log.high_watermark_moved(inner.high_watermark);
+                log.producers().high_watermark_moved(inner.high_watermark);
             }
             partition.change_role(inner);
             outcome

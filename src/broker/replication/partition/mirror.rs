@@ -54,7 +54,7 @@ impl Inner {
         let mirror = self.mirror.as_deref()?;
         // An image that gives this process no role may be older than the log.
         let is_active = !matches!(self.next_role, None | Some(Assignment::Rest));
-        (is_active && !storage.log().is_prepared_for(mirror)).then_some(*mirror)
+        (is_active && !storage.log().mirror_epochs().is_prepared_for(mirror)).then_some(*mirror)
     }
 }
 
@@ -121,7 +121,7 @@ impl Partition {
             inner.high_watermark =
                 committed.min(log.log_end_offset()).max(log.local_start_offset());
             inner.flushed = log.flushed_offset();
-            log.high_watermark_moved(inner.high_watermark);
+            log.producers().high_watermark_moved(inner.high_watermark);
             if !lacks_space && !matches!(outcome, Ok(Ok(()))) {
                 // The log is deleted, its directory has logged a failure, or the node is stopping.
                 inner.next_role = None;
@@ -232,11 +232,11 @@ impl MirrorLog for Leadership {
     }
 
     fn is_damaged(&self) -> bool {
-        self.partition.log().is_damaged()
+        self.partition.log().segments().is_damaged()
     }
 
     fn open_transactions(&self) -> Vec<OpenTransaction> {
-        let producers = self.partition.log().active_producers();
+        let producers = self.partition.log().producers().active();
         let open = producers.into_iter().filter_map(|producer| {
             Some(OpenTransaction {
                 producer_id: producer.producer_id,
@@ -264,7 +264,7 @@ impl MirrorLog for Leadership {
     fn batch_before(&self, offset: Offset) -> BoxFuture<'_, Result<Option<Bytes>, LocalError>> {
         Box::pin(async move {
             let local = self.read_slice(move |log| log.batch_before(offset)).await?;
-            let evicted = self.partition.log().evicted_offsets();
+            let evicted = self.partition.log().evicted().offsets();
             let Some(evicted) = evicted.filter(|range| local.is_none() && range.start < offset)
             else {
                 return Ok(local);
@@ -321,7 +321,7 @@ impl MirrorLog for Leadership {
     }
 
     fn end_before_epoch(&self, epoch: LeaderEpoch) -> Offset {
-        self.partition.log().end_before_epoch(epoch)
+        self.partition.log().epochs().end_before(epoch)
     }
 }
 

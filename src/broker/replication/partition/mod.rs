@@ -259,7 +259,7 @@ impl Partition {
         // the local start were committed, or they would not have been deleted or evicted.
         let high_watermark = high_watermark.max(log.local_start_offset()).min(log.log_end_offset());
         // Recovery remembers every transaction that it replayed.
-        log.high_watermark_moved(high_watermark);
+        log.producers().high_watermark_moved(high_watermark);
         let inner = Inner {
             role: Role::Idle,
             next_role: None,
@@ -357,7 +357,7 @@ impl Partition {
             }
             let lag = Lag {
                 records: end.since(held).unsigned_abs(),
-                bytes: self.log().bytes_from(held),
+                bytes: self.log().segments().bytes_from(held),
                 time_ms: now_ms.saturating_sub(follower.caught_up_ms),
             };
             (follower.node, lag)

@@ -12,7 +12,8 @@ pub(super) fn may_miss_tombstones(log: &Log, now_ms: i64) -> bool {
     let config = log.config();
     // Whatever follows a recent record cannot have expired yet.
     let is_old = || {
-        let age_ms = log.max_timestamp().map(|newest| newest.timestamp_ms.abs_diff(now_ms));
+        let age_ms =
+            log.segments().max_timestamp().map(|newest| newest.timestamp_ms.abs_diff(now_ms));
         age_ms.is_none_or(|age_ms| age_ms >= config.delete_retention_ms.unsigned_abs())
     };
     // The cleanup policy may have changed since, and only the leader's batches show that.

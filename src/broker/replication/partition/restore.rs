@@ -33,7 +33,7 @@ impl Partition {
             inner.flushed = log.flushed_offset();
             inner.high_watermark = log.log_end_offset();
             inner.may_be_restored = false;
-            log.high_watermark_moved(inner.high_watermark);
+            log.producers().high_watermark_moved(inner.high_watermark);
             partition.change_role(inner);
             outcome.ok()
         });

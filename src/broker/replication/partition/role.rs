@@ -205,9 +205,9 @@ impl Partition {
                          lost"
                     );
                 }
-                self.log().set_unread(false);
+                self.log().page_cache().set_unread(false);
                 // No other writer runs, so the epoch starts exactly at the end that is read below.
-                self.log().assign_epoch(registration.leader_epoch);
+                self.log().epochs().assign(registration.leader_epoch);
                 let end = self.log().log_end_offset();
                 // The records of earlier leaders are kept. They commit once the whole ISR is known
                 // to hold them. That includes this replica, whose own offset `count_own` sets

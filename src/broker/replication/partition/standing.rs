@@ -56,7 +56,10 @@ impl Partition {
         let is_idle = matches!(inner.role, Role::Idle) && !inner.writing && !log.is_offline();
         let leader_epoch = inner.standing.leaderless_in.filter(|_| is_idle)?;
         // A failback that the log has not applied yet may discard committed records.
-        let is_current = inner.mirror.as_deref().is_none_or(|mirror| log.is_prepared_for(mirror));
+        let is_current = inner
+            .mirror
+            .as_deref()
+            .is_none_or(|mirror| log.mirror_epochs().is_prepared_for(mirror));
         let high_watermark = if is_current { inner.high_watermark } else { Offset::ZERO };
         let flushes = inner.config.flush_messages <= 1;
         Some(log_report(self.id(), leader_epoch, &log, high_watermark, flushes))

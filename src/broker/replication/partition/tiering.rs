@@ -87,7 +87,7 @@ impl Partition {
     /// does so, because each has evicted other offsets.
     pub(crate) fn handle_remote_incarnation(self: &Arc<Self>, incarnation: u64) {
         let log = self.log();
-        if !log.forget_copies_before(incarnation) {
+        if !log.evicted().forget_copies_before(incarnation) {
             return;
         }
         let start = log.log_start_offset();

@@ -75,9 +75,9 @@ impl TxnGuard {
 
     fn check(&self, log: &Log) -> Result<(), AppendError> {
         let header = self.batch.header();
-        let producer = log.producer(header.producer_id);
+        let producer = log.producers().find(header.producer_id);
         // Neither case opens a transaction: the batch joins an open one, or is not written again.
-        if is_open(producer, header)? || log.is_duplicate(header) {
+        if is_open(producer, header)? || log.producers().is_duplicate(header) {
             return Ok(());
         }
         if self.ticket.as_ref().is_none_or(|ticket| ticket.is_revoked.load(Ordering::Relaxed)) {
@@ -169,7 +169,7 @@ impl Partition {
             return Err(AppendError::ReadOnlyMirror);
         }
         let header = *batch.header();
-        let is_open = is_open(self.log().producer(header.producer_id), &header)?;
+        let is_open = is_open(self.log().producers().find(header.producer_id), &header)?;
         let ticket = (!is_open).then(|| self.txn_guards.issue(header));
         // The record of an earlier rejection may expire while the coordinator is slow.
         let rejections = &self.shared.rejections;
@@ -237,7 +237,8 @@ fn bumps_epoch(marker: &Marker) -> bool {
 /// log rejects older producer epochs and coordinator epochs.
 fn check_marker(log: &Log, marker: &Marker) -> Result<(), ottla_log::AppendError> {
     let Marker { producer_id, producer_epoch: found, .. } = *marker;
-    let open = log.producer(producer_id).filter(|producer| producer.txn_first_offset.is_some());
+    let open =
+        log.producers().find(producer_id).filter(|producer| producer.txn_first_offset.is_some());
     if bumps_epoch(marker) && open.is_some_and(|producer| producer.epoch == found) {
         return Err(ottla_log::AppendError::InvalidProducerEpoch {
             producer_id,

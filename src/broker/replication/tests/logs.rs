@@ -99,14 +99,15 @@ async fn a_replica_is_not_deleted_where_it_is_in_use_while_its_copy_takes_over()
     let [partition] = &partitions.all()[..] else { panic!("one partition is led") };
     append(partition).await;
     let directory = &partitions.directories()[0];
-    directory.note_moved("t-0", Offset(1)).unwrap();
+    directory.moved().insert("t-0", Offset(1)).unwrap();
     // Meanwhile the controller says where it is.
     let at = TopicPartition { topic, partition: PartitionIndex(0) };
     let mut told = PartitionChangeRecord::new(at);
-    told.directories = Some(std::iter::once(directory.meta().unwrap().directory_id).collect());
+    told.directories =
+        Some(std::iter::once(directory.ownership().meta().unwrap().directory_id).collect());
     let batch = Batch { metadata_version: 1, records: vec![told.into()] };
     partitions.reconcile(&before.apply(2, &batch).0).await.unwrap();
-    assert!(directory.has_moved("t", PartitionIndex(0)), "it is taken for what a move has left");
+    assert!(directory.moved().has("t", PartitionIndex(0)), "it is taken for what a move has left");
 }
 
 #[tokio::test(start_paused = true)]
@@ -137,7 +138,7 @@ async fn a_log_that_an_operator_has_put_away_is_not_deleted() {
     drop(directory);
     dir.create_dir("backup-2026").unwrap();
     let partitions = opened(std::slice::from_ref(&dir), &image(topic, 1)).await;
-    partitions.directories()[0].sweep().unwrap();
+    partitions.directories()[0].ownership().sweep().unwrap();
     let left = dir.list("").unwrap();
     for name in ["t-0-20261222", "backup-2026"] {
         assert!(left.iter().any(|entry| entry.name.starts_with(name)), "{name}: {left:?}");

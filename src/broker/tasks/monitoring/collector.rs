@@ -129,7 +129,7 @@ impl Collector {
             replicas: replicas.len() as u64,
             offline_replicas: (held - replicas.len()) as u64,
             leaders: leaders.count() as u64,
-            bytes: replicas.iter().map(|replica| replica.log().size_bytes()).sum(),
+            bytes: replicas.iter().map(|replica| replica.log().segments().size_bytes()).sum(),
             under_min_isr: below.count() as u64,
             isr_shrinks: self.registry.counter_total("ottla_isr_shrinks_total"),
             isr_expands: self.registry.counter_total("ottla_isr_expands_total"),
@@ -193,16 +193,17 @@ impl Collector {
             );
             let logs = directory.logs();
             render.gauge("ottla_logs", "Logs in the directory.", &labels, logs.len() as f64);
-            let bytes: u64 = logs.iter().map(|log| log.size_bytes()).sum();
+            let bytes: u64 = logs.iter().map(|log| log.segments().size_bytes()).sum();
             render.gauge("ottla_log_size_bytes", "Size of all segments.", &labels, bytes as f64);
-            let strays = directory.strays();
+            let strays = directory.ownership().strays();
             let help = "Logs that were set aside, and that only an operator removes.";
             render.gauge("ottla_stray_logs", help, &labels, strays.logs as f64);
             let help = "Size of the logs that were set aside.";
             render.gauge("ottla_stray_log_bytes", help, &labels, strays.bytes as f64);
             let handles = directory.open_handles() as f64;
             render.gauge("ottla_log_open_files", "Open log files.", &labels, handles);
-            let (help, bytes) = ("Memory of the write buffers.", directory.buffered_bytes());
+            let (help, bytes) =
+                ("Memory of the write buffers.", directory.buffering().used_bytes());
             render.gauge("ottla_log_write_buffer_bytes", help, &labels, bytes as f64);
             render.gauge(
                 "ottla_log_quarantined_bytes",
@@ -439,7 +440,7 @@ fn damage(replicas: &[Arc<Partition>], render: &mut Render) {
         render.gauge(name, help, &[], count as f64);
     };
     count("ottla_damaged_replicas", "Replicas of this node with a damaged range.", |replica| {
-        replica.log().is_damaged()
+        replica.log().segments().is_damaged()
     });
     count(
         "ottla_lost_tail_replicas",

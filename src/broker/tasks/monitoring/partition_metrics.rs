@@ -166,7 +166,7 @@ impl Gauges<'_> {
         let (start, end) = (log.log_start_offset().0 as f64, log.log_end_offset().0 as f64);
         self.add("ottla_partition_log_start_offset", "The replica's log start offset.", start);
         self.add("ottla_partition_log_end_offset", "The replica's log end offset.", end);
-        let (bytes, segments) = (log.size_bytes() as f64, log.segment_count() as f64);
+        let (bytes, segments) = (log.segments().size_bytes() as f64, log.segments().count() as f64);
         self.add("ottla_partition_size_bytes", "Size of the replica's local segments.", bytes);
         self.add("ottla_partition_segments", "The replica's local segments.", segments);
     }

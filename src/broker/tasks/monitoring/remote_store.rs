@@ -60,7 +60,7 @@ pub async fn run(
         for replica in partitions.all() {
             let (id, log) = (replica.id(), replica.log());
             if image.topic(id.topic).is_some_and(|topic| image.is_tiered(&topic.name)) {
-                let bytes = before.get(&id).map_or(0, |end| log.bytes_from(*end));
+                let bytes = before.get(&id).map_or(0, |end| log.segments().bytes_from(*end));
                 *gained.entry(log.directory()).or_default() += bytes;
                 ends.insert(id, log.log_end_offset());
             }
@@ -70,7 +70,7 @@ pub async fn run(
             let (location, now) = (directory.location(), Instant::now());
             let bytes = gained.get(&location).copied();
             let rate = growths.entry(location).or_default().add(now, bytes.unwrap_or(0));
-            directory.set_tiered_rate(bytes.map(|_| rate));
+            directory.volume().set_tiered_rate(bytes.map(|_| rate));
         }
         time::sleep(INTERVAL).await;
     }

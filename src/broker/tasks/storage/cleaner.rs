@@ -122,7 +122,7 @@ impl Uncleanable {
         self.until.is_none_or(|until| now < until)
             && *self.config == *log.config()
             && self.log_start_offset == log.log_start_offset()
-            && (self.until.is_none() || self.is_volume_full == log.is_volume_full())
+            && (self.until.is_none() || self.is_volume_full == log.volume().is_full())
     }
 }
 
@@ -233,8 +233,9 @@ impl Cleaner {
         self.uncleanable.retain(|id, uncleanable| {
             compacted.get(id).is_some_and(|partition| uncleanable.holds(partition, now))
         });
-        let is_uncleanable =
-            |it: &&Arc<Partition>| self.uncleanable.contains_key(&it.id()) || it.log().is_damaged();
+        let is_uncleanable = |it: &&Arc<Partition>| {
+            self.uncleanable.contains_key(&it.id()) || it.log().segments().is_damaged()
+        };
         self.metrics.uncleanable.set(compacted.values().filter(is_uncleanable).count() as f64);
         let left_alone =
             |id: &TopicPartition| self.busy.contains_key(id) || self.uncleanable.contains_key(id);
@@ -276,7 +277,7 @@ impl Cleaner {
             let log = partition.log();
             let directory = self.partitions.directories().iter().position(|it| it.stores(&log));
             if let Some(stall) = directory.map(|index| self.stalls[index].clone())
-                && !(stall.is_stalled() || log.is_offline() || log.is_damaged())
+                && !(stall.is_stalled() || log.is_offline() || log.segments().is_damaged())
                 && !(self.busy.contains_key(&id) || self.uncleanable.contains_key(&id))
                 && self.begin(partition, stall, forced, config)
             {
@@ -301,7 +302,7 @@ impl Cleaner {
         let threads = usize::try_from(config.log_cleaner_threads).unwrap_or(1).max(1);
         let memory = usize::try_from(config.log_cleaner_dedupe_buffer_size_bytes).unwrap_or(0);
         let how = Compact { now_ms, stable_offset, max_map_bytes: memory / threads };
-        let Some(mut compaction) = partition.log().begin_compaction(how) else { return false };
+        let Some(mut compaction) = Compaction::begin(&partition.log(), how) else { return false };
         compaction.force(forced.target, forced.is_released);
         compaction.set_clock_trusted(is_clock_trusted);
         self.busy.insert(partition.id(), stall.clone());
@@ -376,7 +377,7 @@ impl Cleaner {
             }
         };
         let (config, log_start_offset) = (log.config(), log.log_start_offset());
-        let is_volume_full = log.is_volume_full();
+        let is_volume_full = log.volume().is_full();
         let uncleanable = Uncleanable { config, log_start_offset, is_volume_full, until };
         self.uncleanable.insert(partition.id(), uncleanable);
         self.metrics.uncleanable.increment(1);
@@ -394,7 +395,7 @@ fn scan(candidates: Vec<Arc<Partition>>, now_ms: i64) -> Vec<(Dirtiness, Arc<Par
         let log = partition.log();
         // No storage limit applies to coordinators, so their logs must shrink before producers stop.
         let is_internal = [OFFSETS_TOPIC, TRANSACTION_TOPIC].contains(&&**partition.topic());
-        if log.is_volume_full() || (is_internal && log.is_volume_nearly_full()) {
+        if log.volume().is_full() || (is_internal && log.volume().is_nearly_full()) {
             // The next scan retries a lack of space. The directory logs any other failure.
             drop(log.roll_to_reclaim(now_ms));
         }

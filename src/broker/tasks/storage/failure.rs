@@ -79,7 +79,9 @@ impl FailureMonitor {
             let mut failed =
                 self.partitions.directories().iter().filter(|one| one.failure().is_some());
             let all_recorded = failed.all(|one| {
-                one.meta().is_none_or(|meta| self.is_recorded(&image, meta.directory_id))
+                one.ownership()
+                    .meta()
+                    .is_none_or(|meta| self.is_recorded(&image, meta.directory_id))
             });
             if all_recorded {
                 return;

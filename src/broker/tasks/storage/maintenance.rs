@@ -89,7 +89,7 @@ async fn maintain(
             .await
         } else if now >= poll_due {
             poll_due = now + POLL_INTERVAL;
-            if directory.shortage().is_some() {
+            if directory.volume().shortage().is_some() {
                 retention_due = retention_due.min(now + FULL_RETENTION_INTERVAL);
             }
             if let Some(buffers) = directory.adapt_buffering() {
@@ -98,7 +98,7 @@ async fn maintain(
                 let switch = move || drop(directory.set_buffering(buffers));
                 let Ok(()) = pool.run(switch).await else { return };
             }
-            if directory.is_journal_in_use() {
+            if directory.journal().is_in_use() {
                 let directory = Arc::clone(directory);
                 // The directory logs a failure. A lack of space is retried at the next poll.
                 let Ok(()) = pool.run(move || drop(directory.check_journal())).await else {
@@ -113,7 +113,7 @@ async fn maintain(
             }
             let requested =
                 std::mem::take(&mut *partitions.io_of(directory).retention_requests.lock());
-            if requested.is_empty() && !directory.needs_sweep() {
+            if requested.is_empty() && !directory.ownership().needs_sweep() {
                 continue;
             }
             awaits_clock |= !by_time && requested.values().any(|wants_time| *wants_time);
@@ -151,7 +151,7 @@ fn apply_retention(
             continue;
         }
         if by_time {
-            log.expire_producers(now_ms);
+            log.producers().expire(now_ms);
         }
         match partition.apply_retention(now_ms, by_time) {
             // A closed log was deleted or reassigned after the replicas were listed.
@@ -163,8 +163,8 @@ fn apply_retention(
         }
     }
     if directory.failure().is_none()
-        && (sweeps || directory.needs_sweep())
-        && let Err(error) = directory.sweep()
+        && (sweeps || directory.ownership().needs_sweep())
+        && let Err(error) = directory.ownership().sweep()
     {
         warn!(directory = directory.location(), %error, "cannot remove deleted logs");
     }

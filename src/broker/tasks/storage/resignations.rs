@@ -68,7 +68,7 @@ impl Resignations {
         loop {
             sleep(DISK_INTERVAL).await;
             self.partitions.note_stalls();
-            if self.partitions.directories().iter().all(|one| one.shortage().is_none()) {
+            if self.partitions.directories().iter().all(|one| one.volume().shortage().is_none()) {
                 had_space_at = Instant::now();
             }
             let is_full = had_space_at.elapsed() > FULL_HOLD;

@@ -68,8 +68,8 @@ impl SpaceMonitor {
             if self.threads.run(poll).await.is_err() {
                 return;
             }
-            self.reserve.set(self.directory.reserve_bytes() as f64);
-            self.blocked.set(u8::from(self.directory.shortage().is_some()));
+            self.reserve.set(self.directory.volume().reserve_bytes() as f64);
+            self.blocked.set(u8::from(self.directory.volume().shortage().is_some()));
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
                 _ = time::timeout(POLL_INTERVAL, changes.changed()) => {}

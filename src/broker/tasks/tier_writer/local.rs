@@ -94,13 +94,13 @@ impl Local {
             stable,
             high_watermark,
             end,
-            epochs: log.leader_epochs(),
+            epochs: log.epochs().all(),
             segments: spans(&log, now),
             mirrored_below: mirror.mirrored_below,
             truncated_in: mirror.truncated_in,
-            lacks_space: log.is_volume_full() || log.is_volume_nearly_full(),
+            lacks_space: log.volume().is_full() || log.volume().is_nearly_full(),
             surplus_end: self.surplus_end(),
-            evicted_newest_ms: log.evicted_newest_ms(),
+            evicted_newest_ms: log.evicted().newest_ms(),
         }
     }
 
@@ -158,7 +158,7 @@ impl Local {
         self.changes.reset(i64::try_from(wait.bytes).unwrap_or(i64::MAX));
         // Commits since the snapshot were not counted.
         if self.partition.state().known_high_watermark() > log.high_watermark {
-            let bytes = self.partition.log().bytes_from(log.high_watermark).max(1);
+            let bytes = self.partition.log().segments().bytes_from(log.high_watermark).max(1);
             self.changes.handle_bytes(i64::try_from(bytes).unwrap_or(i64::MAX));
         }
         let origin = self.shared.origin;
@@ -173,7 +173,9 @@ impl Local {
             while pressure.changed().await.is_ok() {
                 let end = pressure.borrow().get(&partition.id()).copied().unwrap_or_default();
                 let local = partition.log();
-                if end > log.surplus_end || local.is_volume_full() || local.is_volume_nearly_full()
+                if end > log.surplus_end
+                    || local.volume().is_full()
+                    || local.volume().is_nearly_full()
                 {
                     return;
                 }
@@ -205,7 +207,7 @@ impl Local {
 
 /// The segments that have records from the local start on.
 pub(super) fn spans(log: &Log, now: Now) -> Vec<Span> {
-    let (local_start, segments) = (log.local_start_offset(), log.local_segments(now.wall_ms));
+    let (local_start, segments) = (log.local_start_offset(), log.segments().describe(now.wall_ms));
     let span = |(index, segment): (usize, &LocalSegment)| {
         let is_live = segment.offsets.end > local_start.max(segment.offsets.start);
         is_live.then(|| Span {

@@ -266,7 +266,7 @@ impl Requests {
             }
             Action::RaiseStart(to) => self.raise_start(local, to, settings).await?,
             Action::PauseCompaction => loop {
-                self.pause = local.partition.log().pause_compaction();
+                self.pause = CompactionPause::begin(&local.partition.log());
                 if self.pause.is_some() {
                     break Outcome::Done;
                 }
@@ -387,8 +387,9 @@ impl Requests {
         if let Some(retention_ms) = settings.policy.total.ms {
             // A segment of an earlier release may be newer than its headers claim.
             let is_unchanged = move || {
-                let ages =
-                    || log.local_segments(now_ms).into_iter().filter(|it| it.offsets.end <= to);
+                let ages = || {
+                    log.segments().describe(now_ms).into_iter().filter(|it| it.offsets.end <= to)
+                };
                 let before: Vec<_> = ages().collect();
                 log.confirm_timestamps(now_ms, retention_ms, to).map(|()| ages().eq(before))
             };
@@ -408,7 +409,7 @@ impl Requests {
         settings: &TopicSettings,
     ) -> Result<Outcome<Version>, Failure> {
         let shared = &local.shared;
-        let remaining = local.partition.log().bytes_from(upload.offsets.start);
+        let remaining = local.partition.log().segments().bytes_from(upload.offsets.start);
         upload.max_bytes = upload.max_bytes.min(remaining + remaining / 4 + ESTIMATE_MARGIN_BYTES);
         let mut slot =
             shared.limits.upload(upload.max_bytes, settings.is_urgent, &shared.settings).await;

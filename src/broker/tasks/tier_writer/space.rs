@@ -19,7 +19,7 @@ pub(super) async fn run(partitions: &Partitions, shared: &Shared) {
         let (mut targets, mut lacks_space) = (BTreeMap::new(), false);
         for (directory, surplus) in partitions.directories().iter().zip(&mut plans) {
             if directory.failure().is_none() {
-                lacks_space |= directory.lacks_space();
+                lacks_space |= directory.volume().lacks_space();
                 plan(directory, surplus, partitions, shared).await;
                 targets.extend(surplus.targets());
             }
@@ -40,7 +40,8 @@ async fn plan(
 ) {
     let (settings, now) = (shared.settings.load_full(), shared.now());
     let excess_and_total_bytes = || {
-        let (total_bytes, free_bytes) = directory.volume_bytes().unwrap_or_default();
+        let (total_bytes, free_bytes) =
+            directory.volume().total_and_free_bytes().unwrap_or_default();
         (Surplus::excess_bytes(total_bytes, free_bytes, settings.evict_disk_percent), total_bytes)
     };
     let mut tiered: BTreeMap<TopicPartition, Arc<Partition>> = BTreeMap::new();

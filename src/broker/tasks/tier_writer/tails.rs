@@ -84,7 +84,7 @@ impl Rounds<'_> {
         let partition = self.writer.partitions.lookup(place.id)?;
         let from = manifest.end_offset;
         // The size is an estimate, so only a much larger range is skipped unread.
-        let is_large = partition.log().bytes_from(from) > 4 * max_bytes;
+        let is_large = partition.log().segments().bytes_from(from) > 4 * max_bytes;
         if is_large || partition.state().known_high_watermark() <= from {
             return None;
         }

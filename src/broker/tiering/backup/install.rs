@@ -177,9 +177,9 @@ impl<R: Replica> Installation<'_, R> {
         };
         let close = move |log: &Arc<Log>| {
             // The markers must not restart the retention of the last segment.
-            log.expect_arrivals(Arrivals::at(Offset::ZERO..Offset(i64::MAX), timestamp_ms));
+            log.arrivals().expect(Arrivals::at(Offset::ZERO..Offset(i64::MAX), timestamp_ms));
             let closed = closing.apply(log, how);
-            log.expect_arrivals(Arrivals::default());
+            log.arrivals().expect(Arrivals::default());
             closed
         };
         self.change(close).await
@@ -366,7 +366,7 @@ impl<R: Replica> Installation<'_, R> {
             let (wanted, mut moved) = (wanted.clone(), corrections.take());
             let arrivals = Arrivals::at(Offset::ZERO..chunk.end_offset, chunk.newest_ms);
             let job = move |log: &Arc<Log>| {
-                log.expect_arrivals(arrivals);
+                log.arrivals().expect(arrivals);
                 append(log, bytes, &wanted, how, &mut moved).map(|()| moved)
             };
             *corrections = self.replica.change(job).await.ok_or(Error::Interrupted)??;
@@ -390,14 +390,17 @@ impl<R: Replica> Installation<'_, R> {
 /// Whether a leader with this log would leave the manifest's records and outcomes as they are, or has
 /// a later history. Records of the `current` leader epoch were written without a leader.
 fn has_history(log: &Log, manifest: &Manifest, current: LeaderEpoch) -> bool {
-    let (epochs, end) = (log.leader_epochs(), log.log_end_offset());
+    let (epochs, end) = (log.epochs().all(), log.log_end_offset());
     let is_later = |it: &EpochStart| {
         it.start_offset < end && manifest.writer.leader_epoch < it.epoch && it.epoch < current
     };
     let diverges = manifest.diverges_at(&epochs, end);
     // After the manifest's end, only markers matter.
     let is_stable = manifest.is_copy
-        || log.first_unstable_offset(end).is_none_or(|first| first >= manifest.stable_offset);
+        || log
+            .producers()
+            .first_unstable_offset(end)
+            .is_none_or(|first| first >= manifest.stable_offset);
     epochs.iter().any(is_later)
         || log.mirror_epochs().truncated_in
             > manifest.truncated_in.max(manifest.writer.leader_epoch)
@@ -464,11 +467,11 @@ impl Closing {
         let build = |batch: BatchBuilder| batch.build().expect("only compression can fail");
         if log.log_end_offset() < self.end {
             // Compaction or an accepted loss has removed the last records.
-            let epoch = self.last_epoch.max(log.latest_epoch().unwrap_or(LeaderEpoch::NONE));
+            let epoch = self.last_epoch.max(log.epochs().latest().unwrap_or(LeaderEpoch::NONE));
             let empty = build(BatchBuilder::new(BatchOptions::default()));
             append(empty.bytes(), self.end.plus(-1), epoch)?;
         }
-        let producers = if self.ends_transactions { log.active_producers() } else { Vec::new() };
+        let producers = if self.ends_transactions { log.producers().active() } else { Vec::new() };
         for producer in producers {
             let Some(first_offset) = producer.txn_first_offset else { continue };
             let is_this = |txn: &AbortedTxn| {

@@ -32,7 +32,7 @@ async fn without_reader(evicted: Range<i32>) -> (Broker, Store) {
         store.upload(&mut Store::manifest(partition.id()), bytes, end, &[]).await;
         let copy = StoredCopy { end, last_epoch: LeaderEpoch(0), incarnation: 0 };
         partition.log().evict(copy, None, end, 0).unwrap();
-        assert_eq!(partition.log().evicted_offsets(), Some(Offset(0)..end));
+        assert_eq!(partition.log().evicted().offsets(), Some(Offset(0)..end));
         broker.append([index]).await;
     }
     (broker, store)

@@ -27,6 +27,7 @@ use crate::{
     },
     partition::Log,
     segment::Kind,
+    write::flush::Flusher,
 };
 
 pub(crate) const MANIFEST: &str = "ottla-manifest";
@@ -159,23 +160,52 @@ impl ManifestFile {
         });
         written.inspect_err(|_| self.is_stale.store(true, Ordering::Release))
     }
-}
 
-impl Log {
     /// Makes the next flush or clean shutdown write the manifest. Does no I/O.
-    pub(crate) fn note_summaries_changed(&self) {
-        self.manifest.is_stale.store(true, Ordering::Release);
+    pub(crate) fn mark_stale(&self) {
+        self.is_stale.store(true, Ordering::Release);
     }
 
     /// A log with a single segment needs no manifest before its first clean shutdown.
-    pub(crate) fn is_manifest_stale(&self, segments: usize) -> bool {
-        if self.manifest.exists() {
-            self.manifest.is_stale.load(Ordering::Acquire)
-        } else {
-            segments > 1
-        }
+    pub(crate) fn is_stale(&self, segments: usize) -> bool {
+        if self.exists() { self.is_stale.load(Ordering::Acquire) } else { segments > 1 }
     }
 
+    /// Writes the manifest of a closed log to a temporary file, without a sync.
+    pub(crate) fn stage(
+        &self,
+        disk: &Disk,
+        log: &str,
+        manifest: &Manifest,
+    ) -> Result<(), LogError> {
+        let mut stamps = self.stamps.lock();
+        let stamp = stamps.next(manifest);
+        let path = format!("{log}/{MANIFEST}.tmp");
+        let bytes = manifest.encode(stamp.generation);
+        stamps.staged = Some(stamp);
+        disk.run(Operation::Write, &path, |dir| {
+            dir.open(&path, Open::Truncated)?.write_at(0, &mut [IoSlice::new(&bytes)])
+        })
+    }
+
+    /// Renames the staged manifest once the volume is synced. If a power cut undoes the rename, the
+    /// previous manifest is still true. The stamp's rename must not survive without it: the journals of
+    /// ext4 and XFS keep that order, although POSIX does not require it.
+    pub(crate) fn commit(&self, disk: &Disk, log: &str) -> Result<(), LogError> {
+        let mut stamps = self.stamps.lock();
+        let Some(stamp) = stamps.staged.take() else { return Ok(()) };
+        let path = format!("{log}/{MANIFEST}");
+        disk.run(Operation::Rename, &path, |dir| dir.rename(&format!("{path}.tmp"), &path))?;
+        stamps.advance(disk, log, stamp)
+    }
+
+    /// Whether the written manifest lists offsets from `end` on.
+    pub(crate) fn reaches_beyond(&self, end: Offset) -> bool {
+        self.stamps.lock().written.is_some_and(|stamp| stamp.end > end)
+    }
+}
+
+impl Log {
     /// Describes what is synced. If `is_closing`, that is the whole log.
     pub(crate) fn describe(&self, is_closing: bool) -> Manifest {
         let topic_id = self.topic_id();
@@ -215,40 +245,12 @@ impl Log {
         self.state.write().opened_clean_at = None;
         self.manifest.write(&self.disk, &self.name, || self.describe(false))
     }
+}
 
-    /// Writes the manifest if it lists offsets from `end` on, which the log's state no longer has.
-    pub(crate) fn lower_manifest(&self, end: Offset) -> Result<(), LogError> {
-        let written = self.manifest.stamps.lock().written;
-        if written.is_some_and(|stamp| stamp.end > end) { self.write_manifest() } else { Ok(()) }
-    }
-
-    /// Writes the manifest of a closed log to a temporary file, without a sync.
-    pub(crate) fn stage_manifest(&self) -> Result<(), LogError> {
-        let manifest = self.describe(true);
-        let mut stamps = self.manifest.stamps.lock();
-        let stamp = stamps.next(&manifest);
-        let path = format!("{}/{MANIFEST}.tmp", self.name);
-        let bytes = manifest.encode(stamp.generation);
-        stamps.staged = Some(stamp);
-        self.disk.run(Operation::Write, &path, |dir| {
-            dir.open(&path, Open::Truncated)?.write_at(0, &mut [IoSlice::new(&bytes)])
-        })
-    }
-
-    /// Renames the staged manifest once the volume is synced. If a power cut undoes the rename, the
-    /// previous manifest is still true. The stamp's rename must not survive without it: the journals of
-    /// ext4 and XFS keep that order, although POSIX does not require it.
-    pub(crate) fn commit_manifest(&self) -> Result<(), LogError> {
-        let mut stamps = self.manifest.stamps.lock();
-        let Some(stamp) = stamps.staged.take() else { return Ok(()) };
-        let path = format!("{}/{MANIFEST}", self.name);
-        self.disk.run(Operation::Rename, &path, |dir| dir.rename(&format!("{path}.tmp"), &path))?;
-        stamps.advance(&self.disk, &self.name, stamp)
-    }
-
+impl Flusher<'_> {
     /// Rewrites the manifest if it is stale or not the one that was last written. The caller holds
-    /// the files' lock and the `Flusher`, also while it lists `entries`: `readdir` can miss a stamp that is being
-    /// renamed (POSIX).
+    /// the files' lock, and both locks while it lists `entries`: `readdir` can miss a stamp that is
+    /// being renamed (POSIX).
     pub(crate) fn scrub_manifest(&self, entries: &[Entry]) -> Result<(), LogError> {
         let name = &*self.name;
         let written = self.manifest.stamps.lock().written;
@@ -256,7 +258,7 @@ impl Log {
             self.disk.run(Operation::Read, name, |dir| Ok(Loaded::read(dir, name, entries)))?;
         let is_replaced = loaded.stamp != written || stamps(entries).max() != written;
         let problem = loaded.problem.or_else(|| is_replaced.then(|| "its stamp is wrong".into()));
-        if problem.is_some() || self.is_manifest_stale(self.segment_count()) {
+        if problem.is_some() || self.manifest.is_stale(self.segments().count()) {
             self.write_manifest()?;
         }
         if let Some(problem) = problem {

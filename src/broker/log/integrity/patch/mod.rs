@@ -9,11 +9,14 @@
 mod copy;
 mod live;
 mod salvage;
-mod survey;
+pub(crate) mod survey;
 
 use std::{
     ops::Range,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -36,7 +39,7 @@ use crate::{
     epochs::Epochs,
     error::{Damage, LogError, Operation},
     partition::Log,
-    producers::{ActiveProducer, Producers},
+    producers::{ActiveProducer, Producers, replay::Replay},
     segment::{AbortedTxn, Kind, Segment, header},
 };
 
@@ -64,6 +67,10 @@ pub enum PatchError {
     #[error("the copy in the object store is compacted differently")]
     Differs,
 }
+
+/// Whether a [`Patch`] of the log exists.
+#[derive(Debug, Default)]
+pub(crate) struct PatchFlag(AtomicBool);
 
 /// A replacement for one damaged segment. All calls block. Dropping it abandons the replacement.
 pub struct Patch {
@@ -95,31 +102,27 @@ pub struct Patch {
     original: Option<Original>,
 }
 
-impl Log {
-    /// Starts to replace one of [`Self::damaged_ranges`]. Reads the damaged file, and makes its intact
-    /// parts readable.
-    pub fn begin_patch(
-        self: &Arc<Self>,
-        range: Range<Offset>,
-        now_ms: i64,
-    ) -> Result<Patch, PatchError> {
-        let files = self.lock_files();
-        let (old, end) = self.seal_damaged(range.start, now_ms)?;
-        let mut replay = self.replay(self.snapshots()?);
+impl Patch {
+    /// Starts to replace one of the log's damaged ranges. Reads the damaged file, and makes its
+    /// intact parts readable.
+    pub fn begin(log: &Arc<Log>, range: Range<Offset>, now_ms: i64) -> Result<Self, PatchError> {
+        let files = log.lock_files();
+        let (old, end) = Self::seal_damaged(log, range.start, now_ms)?;
+        let mut replay = Replay::new(log, log.snapshots.list()?);
         replay.advance_to(old.base)?;
         let producers = replay.producers;
-        let epochs = self.state.read().epochs.clone();
+        let epochs = log.state.read().epochs.clone();
         // The survey reads the whole file, so it runs without the lock. `place` detects a change.
         drop(files);
-        let Survey { file, intact_parts, runs, missing } = self.survey(&old, end)?;
+        let Survey { file, intact_parts, runs, missing } = Survey::read(log, &old, end)?;
         old.state.lock().intact_parts = intact_parts;
-        if self.patching.swap(true, Ordering::AcqRel) {
+        if log.patching.0.swap(true, Ordering::AcqRel) {
             return Err(PatchError::Busy);
         }
         // Nothing may fail from here on: only dropping the `Patch` clears `patching`.
-        let deleted_end = self.log_start_offset().clamp(missing.start, missing.end);
-        Ok(Patch {
-            log: Arc::clone(self),
+        let deleted_end = log.log_start_offset().clamp(missing.start, missing.end);
+        Ok(Self {
+            log: Arc::clone(log),
             written_end: old.base,
             old,
             end,
@@ -143,13 +146,13 @@ impl Log {
 
     /// Closes and flushes the damaged segment at `offset`, and records its damage in the manifest.
     fn seal_damaged(
-        &self,
+        log: &Log,
         offset: Offset,
         now_ms: i64,
     ) -> Result<(Arc<Segment>, Offset), PatchError> {
-        let appender = self.appender();
-        self.check_open()?;
-        let state = self.state.read();
+        let appender = log.appender();
+        log.check_open()?;
+        let state = log.state.read();
         let span = state.spans().find(|(it, end)| (it.base..*end).contains(&offset));
         let (old, end) =
             span.filter(|(it, _)| it.damage().is_some()).ok_or(PatchError::Outdated)?;
@@ -161,13 +164,11 @@ impl Log {
             appender.roll(end, now_ms)?;
         }
         drop(appender);
-        self.note_summaries_changed();
-        self.flush()?;
+        log.manifest.mark_stale();
+        log.flush()?;
         Ok((old, end))
     }
-}
 
-impl Patch {
     /// The offsets that are still needed from another replica.
     pub fn missing(&self) -> Range<Offset> {
         self.missing.clone()
@@ -250,9 +251,9 @@ impl Patch {
         let base = self.old.base;
         if self.starts_in_transaction && log.config().compact {
             // The source may have removed the transaction's marker.
-            log.remove_snapshots_up_to(base)?;
+            log.lock_files().remove_snapshots_up_to(base)?;
         }
-        let _files = log.lock_files();
+        let locked = log.lock_files();
         // The lock excludes truncations and removals, so the index stays valid until the swap.
         let at = self.place()?;
         let _critical = log.disk.critical()?;
@@ -261,9 +262,9 @@ impl Patch {
         // The source may have compacted less.
         log.disk.lower(&log.disk.cleaner_points, &log.key, base)?;
         self.invalidate_later_aborts(at)?;
-        log.swap_segments(at..at + 1, (fresh, files), PATCH)?;
+        locked.swap_segments(at..at + 1, (fresh, files), PATCH)?;
         // The damage may have left the producer state unknown.
-        log.restore_producers()?;
+        locked.restore_producers()?;
         log.disk.report_damage(&log.name);
         Ok(())
     }
@@ -272,7 +273,7 @@ impl Patch {
     /// later snapshots and transaction indexes do not know. Those are then derived again.
     fn invalidate_later_aborts(&self, at: usize) -> Result<(), LogError> {
         let log = &self.log;
-        let stored = log.snapshot_at(self.end);
+        let stored = log.snapshots.read(self.end);
         let is_known = |producer: &ActiveProducer| {
             let known =
                 stored.as_ref().and_then(|it| it.find(producer.producer_id)?.txn_first_offset);
@@ -281,7 +282,7 @@ impl Patch {
         if !self.may_have_gaps() || self.producers.active().iter().all(is_known) {
             return Ok(());
         }
-        log.remove_snapshots(|offset| offset >= self.end)?;
+        log.snapshots.remove(|offset| offset >= self.end)?;
         log.state.read().segments[at + 1..].iter().for_each(|later| later.forget_aborts());
         log.write_manifest()
     }
@@ -399,6 +400,6 @@ impl Drop for Patch {
             }
         }
         // Last, because the next patch may use the same file names.
-        log.patching.store(false, Ordering::Release);
+        log.patching.0.store(false, Ordering::Release);
     }
 }

@@ -116,7 +116,7 @@ impl Patch {
         }
         let disk = &self.log.disk;
         let aborted = unless_corrupt(disk, self.old.aborted(disk))?;
-        let at_end = self.log.snapshot_at(self.end);
+        let at_end = self.log.snapshots.read(self.end);
         let later = self.runs_in(&(gap.end..self.end)).into_iter();
         let later = later.flat_map(|run| self.file.scan(run.bytes).map_while(Result::ok));
         let continuing: BTreeSet<_> = later.map(|found| found.header.producer_id).collect();
@@ -127,7 +127,8 @@ impl Patch {
                 later.and_then(|it| it.txn_first_offset).is_some_and(|start| Some(start) <= first)
             };
             // A transaction that is still open after the gap has not lost its marker.
-            if is_same(at_end.as_ref().and_then(|it| it.find(id))) || is_same(self.log.producer(id))
+            if is_same(at_end.as_ref().and_then(|it| it.find(id)))
+                || is_same(self.log.producers().find(id))
             {
                 continue;
             }

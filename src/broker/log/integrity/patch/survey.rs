@@ -50,23 +50,20 @@ pub(crate) struct Survey {
     pub(crate) missing: Range<Offset>,
 }
 
-impl Log {
+impl Survey {
     /// Reads the whole file of a damaged segment that ends at `end`.
-    pub(crate) fn survey(&self, segment: &Segment, end: Offset) -> Result<Survey, LogError> {
+    pub(crate) fn read(log: &Log, segment: &Segment, end: Offset) -> Result<Self, LogError> {
         let summary = segment.summary().filter(|summary| summary.end == end);
         // The file is opened by name, which bypasses the write buffer.
-        segment.write_buffer(&self.disk)?;
-        let file = SuspectFile::open(&self.disk, segment.path(Kind::Log))?;
+        segment.write_buffer(&log.disk)?;
+        let file = SuspectFile::open(&log.disk, segment.path(Kind::Log))?;
         // The name of a closed log may belong to another log.
-        self.check_open()?;
-        let epochs = self.state.read().epochs.clone();
-        let survey =
-            Survey::of(&file, &(segment.base..end), &epochs, summary, self.config().compact);
-        file.is_unreadable(&self.disk).map(|_| survey)
+        log.check_open()?;
+        let epochs = log.state.read().epochs.clone();
+        let survey = Self::of(&file, &(segment.base..end), &epochs, summary, log.config().compact);
+        file.is_unreadable(&log.disk).map(|_| survey)
     }
-}
 
-impl Survey {
     /// The base offset of the intact batch that contains `offset`, or else `offset`.
     pub(crate) fn batch_start(&self, offset: Offset) -> Offset {
         let runs = self.runs.iter().filter(|run| run.offsets.contains(&offset));

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use super::{FILES, receipts, survey::starts_frame, writer::Generation};
+use super::{FILES, Journal, receipts, survey::starts_frame, writer::Generation};
 use crate::{
     directory::LogDirectory,
     error::{LogError, Operation},
@@ -53,12 +53,30 @@ impl Check {
     }
 }
 
-impl LogDirectory {
-    /// Whether [`Self::check_journal`] has files to check. Does no I/O.
-    pub fn is_journal_in_use(&self) -> bool {
-        self.disk.journal.has_active.load(Ordering::Acquire) || self.has_retired_journal()
+impl Journal {
+    /// Whether [`LogDirectory::check_journal`] has files to check. Does no I/O.
+    pub fn is_in_use(&self) -> bool {
+        self.has_active.load(Ordering::Acquire) || self.has_retired()
     }
 
+    /// A journaled log is rarely flushed, so it could append to a detached segment for a long time.
+    fn reattach_logs(&self) -> Result<(), LogError> {
+        let turn = self.checked_logs.fetch_add(CHECKED_LOGS_MAX as u64, Ordering::Relaxed);
+        let mut logs = Vec::new();
+        if let Some(active) = &self.writer.lock().active {
+            let count = active.logs.len();
+            let next = active.logs.values().cycle().skip(turn as usize % count.max(1));
+            logs.extend(next.take(count.min(CHECKED_LOGS_MAX)).filter_map(|it| it.log.upgrade()));
+        }
+        // After the writer's lock is released, because a log's own locks precede it (`locks`).
+        logs.iter().try_for_each(|log| match log.reattach(log.log_end_offset()) {
+            Err(LogError::Closed(_)) => Ok(()),
+            result => result,
+        })
+    }
+}
+
+impl LogDirectory {
     /// Called every second. Replaces detached files, even if no commit follows, and syncs the new
     /// receipts. Commits do not wait for that sync. Blocks.
     pub fn check_journal(&self) -> Result<(), LogError> {
@@ -77,24 +95,7 @@ impl LogDirectory {
                 return self.replace_journal(path);
             }
         }
-        self.reattach_journaled_logs()
-    }
-
-    /// A journaled log is rarely flushed, so it could append to a detached segment for a long time.
-    fn reattach_journaled_logs(&self) -> Result<(), LogError> {
-        let journal = &self.disk.journal;
-        let turn = journal.checked_logs.fetch_add(CHECKED_LOGS_MAX as u64, Ordering::Relaxed);
-        let mut logs = Vec::new();
-        if let Some(active) = &journal.writer.lock().active {
-            let count = active.logs.len();
-            let next = active.logs.values().cycle().skip(turn as usize % count.max(1));
-            logs.extend(next.take(count.min(CHECKED_LOGS_MAX)).filter_map(|it| it.log.upgrade()));
-        }
-        // After the writer's lock is released, because a log's own locks precede it (`locks`).
-        logs.iter().try_for_each(|log| match log.reattach(log.log_end_offset()) {
-            Err(LogError::Closed(_)) => Ok(()),
-            result => result,
-        })
+        disk.journal.reattach_logs()
     }
 
     /// The check before each commit. It reads no file. Blocks.

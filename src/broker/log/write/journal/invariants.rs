@@ -70,6 +70,6 @@ mod tests {
         log.append(&[batch(&[vec![2]], None)], client()).unwrap();
         assert_eq!(directory.commit(slice::from_ref(&log)).unwrap(), [true]);
         directory.disk.journal.writer.lock().next_generation += 1;
-        directory.retire_journal();
+        directory.journal().retire();
     }
 }

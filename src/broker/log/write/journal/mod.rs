@@ -48,6 +48,7 @@ use crate::{
     directory::LogDirectory,
     error::{LogError, Operation},
     fs::disk::Disk,
+    invariants::StateLock,
     partition::Log,
 };
 
@@ -57,7 +58,7 @@ const FILES: [&str; 2] = ["ottla-journal.0", "ottla-journal.1"];
 pub(crate) const ALL_SEGMENTS: Offset = Offset(i64::MAX);
 /// A log with more unflushed bytes syncs its segment, until the directory gets another limit.
 const APPEND_DEFAULT_MAX_BYTES: u64 = 256 << 10;
-/// The highest value of that limit; see [`LogDirectory::set_journal_append_max`].
+/// The highest value of that limit; see [`Journal::set_append_max`].
 const APPEND_MAX_BYTES: u64 = 1 << 20;
 /// The journal takes at most this fraction of its volume.
 const VOLUME_DIVISOR: u64 = 50;
@@ -80,7 +81,7 @@ pub(crate) fn is_planted(bug: Bug) -> bool {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Journal {
+pub struct Journal {
     /// Held over each write and its sync, so async tasks must not take it.
     writer: Mutex<Writer>,
     /// Held while a retired file is reclaimed. Taken before `writer`.
@@ -130,6 +131,58 @@ impl Journal {
         self.fill_percent.store(active_bytes * 100 / writer.file_bytes.max(1), Ordering::Relaxed);
         self.has_active.store(writer.active.is_some(), Ordering::Release);
         self.has_retired.store(writer.retired.is_some(), Ordering::Release);
+    }
+
+    fn entry(&self, state: &StateLock) -> Option<Unflushed> {
+        let max_bytes = self.append_max_bytes.load(Ordering::Relaxed);
+        state.read().unflushed().filter(|unflushed| unflushed.bytes.len() as u64 <= max_bytes)
+    }
+
+    /// Sets the most unflushed bytes of one log that a commit takes. Does no I/O.
+    pub fn set_append_max(&self, bytes: u64) {
+        self.append_max_bytes.store(bytes.min(APPEND_MAX_BYTES), Ordering::Relaxed);
+    }
+
+    /// The size of all appends that the journal has made durable. Does no I/O.
+    pub fn committed_bytes(&self) -> u64 {
+        self.committed_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether a full journal file waits for [`LogDirectory::reclaim_journal`]. Does no I/O.
+    #[must_use]
+    pub fn has_retired(&self) -> bool {
+        self.has_retired.load(Ordering::Acquire)
+    }
+
+    /// How full the active journal file is. Does no I/O.
+    pub fn fill_percent(&self) -> u64 {
+        self.fill_percent.load(Ordering::Relaxed)
+    }
+
+    /// Retires the active journal file, unless the other one is still in use.
+    pub fn retire(&self) {
+        let mut writer = self.writer.lock();
+        writer.retire();
+        self.publish(&writer);
+    }
+
+    /// The logs that must be synced before the retired file is freed.
+    pub fn retired_logs(&self) -> Vec<Weak<Log>> {
+        let writer = self.writer.lock();
+        let logs = writer.retired.iter().flat_map(Generation::unsynced_logs);
+        logs.map(|log| Arc::downgrade(&log)).collect()
+    }
+
+    /// Removes the journal at a clean shutdown, after every log is closed and synced.
+    pub(crate) fn remove(&self, disk: &Disk) -> Result<(), LogError> {
+        let mut writer = self.writer.lock();
+        self.is_enabled.store(false, Ordering::Release);
+        // The next generation would have reused the older file.
+        let older = usize::from(writer.next_generation % 2 == 1);
+        let Writer { files, .. } = std::mem::take(&mut *writer);
+        // Before the removal, because an anchor without its file counts as damage.
+        disk.update_state(|state| (state.journal, state.may_buffer) = ([None; 2], false))?;
+        remove_files(disk, [older, 1 - older].into_iter().filter(|at| files[*at].is_some()))
     }
 }
 
@@ -204,12 +257,8 @@ impl Disk {
 impl Log {
     /// Whether the journal can currently flush this log. Does no I/O.
     pub fn fits_journal(&self) -> bool {
-        self.disk.journal.is_enabled.load(Ordering::Acquire) && self.journal_entry().is_some()
-    }
-
-    fn journal_entry(&self) -> Option<Unflushed> {
-        let max_bytes = self.disk.journal.append_max_bytes.load(Ordering::Relaxed);
-        self.state.read().unflushed().filter(|unflushed| unflushed.bytes.len() as u64 <= max_bytes)
+        self.disk.journal.is_enabled.load(Ordering::Acquire)
+            && self.disk.journal.entry(&self.state).is_some()
     }
 }
 
@@ -230,19 +279,9 @@ impl LogDirectory {
         // Salts identify generations, so they must differ even if a restart repeats the seed.
         let seed = seed.wrapping_add(self.disk.state().journal_generations << 32);
         writer.salts.get_or_insert_with(|| SmallRng::seed_from_u64(seed));
-        self.set_journal_append_max(APPEND_DEFAULT_MAX_BYTES);
+        journal.set_append_max(APPEND_DEFAULT_MAX_BYTES);
         journal.is_enabled.store(true, Ordering::Release);
         Ok(())
-    }
-
-    /// Sets the most unflushed bytes of one log that a commit takes. Does no I/O.
-    pub fn set_journal_append_max(&self, bytes: u64) {
-        self.disk.journal.append_max_bytes.store(bytes.min(APPEND_MAX_BYTES), Ordering::Relaxed);
-    }
-
-    /// The size of all appends that the journal has made durable. Does no I/O.
-    pub fn journaled_bytes(&self) -> u64 {
-        self.disk.journal.committed_bytes.load(Ordering::Relaxed)
     }
 
     /// Makes the appends of `logs` durable through the journal, with one sync per 4 MiB. Returns for
@@ -264,7 +303,7 @@ impl LogDirectory {
         while remaining.peek().is_some()
             && journal.is_enabled.load(Ordering::Acquire)
             // Each frame takes a block, which the reserve does not count.
-            && self.shortage().is_none()
+            && self.volume().shortage().is_none()
             && writer.make_space()
         {
             disk.check()?;
@@ -274,7 +313,7 @@ impl LogDirectory {
             {
                 // Read under the writer's lock. A truncation changes the state before it takes that
                 // lock, so either it finds this entry and cancels it, or the log yields none here.
-                let Some(unflushed) = log.journal_entry() else { continue };
+                let Some(unflushed) = journal.entry(&log.state) else { continue };
                 if unflushed.bytes.is_empty() {
                     is_durable[index] = true;
                 } else if writer.add(log, &unflushed) {
@@ -314,38 +353,13 @@ impl LogDirectory {
         Ok(is_durable)
     }
 
-    /// Whether a full journal file waits for [`Self::reclaim_journal`]. Does no I/O.
-    #[must_use]
-    pub fn has_retired_journal(&self) -> bool {
-        self.disk.journal.has_retired.load(Ordering::Acquire)
-    }
-
-    /// How full the active journal file is. Does no I/O.
-    pub fn journal_fill_percent(&self) -> u64 {
-        self.disk.journal.fill_percent.load(Ordering::Relaxed)
-    }
-
-    /// Retires the active journal file, unless the other one is still in use.
-    pub fn retire_journal(&self) {
-        let mut writer = self.disk.journal.writer.lock();
-        writer.retire();
-        self.disk.journal.publish(&writer);
-    }
-
-    /// The logs that must be synced before the retired file is freed.
-    pub fn retired_logs(&self) -> Vec<Weak<Log>> {
-        let writer = self.disk.journal.writer.lock();
-        let logs = writer.retired.iter().flat_map(Generation::unsynced_logs);
-        logs.map(|log| Arc::downgrade(&log)).collect()
-    }
-
     /// Frees the journal's older file, after syncing the logs that have entries in it. Commits continue
     /// meanwhile.
     ///
     /// # Errors
     /// If the disk fails or the directory is closed.
     pub fn reclaim_journal(&self) -> Result<(), LogError> {
-        self.retire_journal();
+        self.journal().retire();
         self.reclaim_retired_journal()
     }
 
@@ -370,7 +384,7 @@ impl LogDirectory {
             }
         }
         // The deletions must be durable too, or those logs could return without their records.
-        self.sync_names()?;
+        self.disk.sync_names()?;
         // The anchor is removed before the header is zeroed. Replay ignores a file without an
         // anchor, but takes an anchor without a matching header for damage.
         disk.update_state(|state| state.journal[slot] = None)?;
@@ -381,18 +395,5 @@ impl LogDirectory {
         writer.retired = None;
         journal.publish(&writer);
         Ok(())
-    }
-
-    /// Removes the journal at a clean shutdown, after every log is closed and synced.
-    pub(crate) fn remove_journal(&self) -> Result<(), LogError> {
-        let journal = &self.disk.journal;
-        let mut writer = journal.writer.lock();
-        journal.is_enabled.store(false, Ordering::Release);
-        // The next generation would have reused the older file.
-        let older = usize::from(writer.next_generation % 2 == 1);
-        let Writer { files, .. } = std::mem::take(&mut *writer);
-        // Before the removal, because an anchor without its file counts as damage.
-        self.disk.update_state(|state| (state.journal, state.may_buffer) = ([None; 2], false))?;
-        remove_files(&self.disk, [older, 1 - older].into_iter().filter(|at| files[*at].is_some()))
     }
 }

@@ -185,7 +185,7 @@ impl<'a> Replay<'a> {
         let Some(home) = home.filter(|_| is_log_name(name) && !name.contains('/')) else {
             return Ok(None);
         };
-        Ok(home.is_same_log(name, topic_id)?.then_some(home))
+        Ok(home.ownership.is_same_log(name, topic_id)?.then_some(home))
     }
 
     /// Syncs the logs in `home` and raises their recovery points. Returns the number of segments.

@@ -153,5 +153,5 @@ fn suspect(home: &LogDirectory, place: &Place<'_>) -> Result<(), LogError> {
         "a segment is missing or truncated; restoring the records that the journal has. The \
          replica counts as incomplete, and `ottla topic damage` shows what it lacks"
     );
-    home.suspect_lost_tail(place.log, place.topic_id)
+    home.inventory.suspect_lost_tail(place.log, place.topic_id)
 }

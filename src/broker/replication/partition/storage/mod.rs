@@ -120,7 +120,7 @@ impl ReplicaStorage {
     /// Whether an open transaction has had no write for more than `timeout_ms`.
     pub fn has_late_transaction(&self, timeout_ms: i64) -> bool {
         let is_late = |write_ms| self.shared.clock.wall_ms().saturating_sub(write_ms) > timeout_ms;
-        self.log().oldest_open_write_ms().is_some_and(is_late)
+        self.log().producers().oldest_open_write_ms().is_some_and(is_late)
     }
 
     /// Reads batches from the log, at most `max_bytes` or one. Also returns how many bytes follow
@@ -133,7 +133,7 @@ impl ReplicaStorage {
     ) -> Result<(Bytes, u64), Refusal> {
         let found = self.with_log(|log| {
             let slice = log.read(from, end, max_bytes, true)?;
-            Ok(slice.map(|slice| (log.bytes_behind(&slice), slice)))
+            Ok(slice.map(|slice| (log.segments().bytes_behind(&slice), slice)))
         });
         let Some((left_bytes, slice)) = found.map_err(|e| refusal(&e))? else {
             return Ok((Bytes::new(), 0));

@@ -22,7 +22,7 @@ impl ReplicaStorage {
     }
 
     pub fn is_evicted(&self, offset: Offset) -> bool {
-        self.log.load().evicted_offsets().is_some_and(|evicted| evicted.contains(&offset))
+        self.log.load().evicted().offsets().is_some_and(|evicted| evicted.contains(&offset))
     }
 
     /// [`TierReader::batch_for_timestamp`] from the log start offset on.
@@ -91,7 +91,7 @@ impl ReplicaStorage {
     /// `None` if nothing is evicted.
     pub(crate) fn evicted(&self) -> Option<Replica> {
         let log = self.log();
-        Some(self.replica(log.evicted_incarnation()?, log.evicted_offsets()?))
+        Some(self.replica(log.evicted().incarnation()?, log.evicted().offsets()?))
     }
 
     fn replica(&self, incarnation: u64, evicted: Range<Offset>) -> Replica {
@@ -101,7 +101,7 @@ impl ReplicaStorage {
             topic: Arc::clone(self.topic()),
             evicted,
             log_end_offset: log.log_end_offset(),
-            epochs: log.leader_epochs(),
+            epochs: log.epochs().all(),
         }
     }
 

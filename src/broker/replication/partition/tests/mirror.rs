@@ -198,9 +198,9 @@ async fn only_the_link_frees_segments_until_the_promotion() {
         log.append(Offset(base), vec![plain(base..base + 1)]).await.unwrap();
     }
     assert_eq!(partition.apply_retention(later_ms, true).unwrap(), 0);
-    assert_eq!((offsets(&partition), partition.log().segment_count()), ([0, 4, 4], 4));
+    assert_eq!((offsets(&partition), partition.log().segments().count()), ([0, 4, 4], 4));
     log.delete_before(Offset(1)).await.unwrap();
-    assert_eq!(partition.log().segment_count(), 3);
+    assert_eq!(partition.log().segments().count(), 3);
     // A follower only raises its log start offset, and leaves the segments to the retention task.
     partition.log().raise_start(Offset(2));
     assert_eq!(partition.apply_retention(later_ms, true).unwrap(), 1);
@@ -304,7 +304,7 @@ async fn a_truncation_into_evicted_records_waits_for_the_store_and_reopens_a_tra
             now_ms: NOW_MS,
         };
         log.append(&batches.clone().map(Bytes::from), how).unwrap();
-        log.high_watermark_moved(end);
+        log.producers().high_watermark_moved(end);
         log.evict(StoredCopy { end, last_epoch: leader_epoch, incarnation: 0 }, None, end, NOW_MS)
             .unwrap();
         let (store, mut manifest) = (Store::new(1), Store::manifest(partition.id()));
@@ -320,6 +320,6 @@ async fn a_truncation_into_evicted_records_waits_for_the_store_and_reopens_a_tra
         assert_eq!((partition.state().leader_epoch(), log.log_end_offset()), (None, end));
         store.bucket.set_down(false);
         partition.mirror_log(LeaderEpoch(1)).await.unwrap();
-        assert_eq!((log.log_end_offset().0, log.first_unstable_offset(end)), expected);
+        assert_eq!((log.log_end_offset().0, log.producers().first_unstable_offset(end)), expected);
     }
 }

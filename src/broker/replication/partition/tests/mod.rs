@@ -123,13 +123,13 @@ async fn a_leader_that_wrote_nothing_has_nothing_to_cut_when_it_follows() {
     pause(10).await;
     partition
         .assign(Assignment::Lead(registration(4, &[NODE]), Vec::new()), partition.state().config());
-    assert_eq!(partition.log().latest_epoch(), Some(LeaderEpoch(4)));
+    assert_eq!(partition.log().epochs().latest(), Some(LeaderEpoch(4)));
     let (leader, leader_epoch, broker_epoch) = (NodeId(2), LeaderEpoch(5), BrokerEpoch(1));
     partition.assign(
         Assignment::Follow { leader, leader_epoch, broker_epoch },
         partition.state().config(),
     );
-    assert_eq!(partition.log().latest_epoch(), Some(EPOCH));
+    assert_eq!(partition.log().epochs().latest(), Some(EPOCH));
 }
 
 #[tokio::test(start_paused = true)]

@@ -61,7 +61,7 @@ async fn append(partition: &Arc<Partition>, count: i64) {
 }
 
 fn evict(partition: &Arc<Partition>, end: i64) {
-    let last_epoch = partition.log().epoch_at(Offset(end - 1)).unwrap_or(LeaderEpoch::NONE);
+    let last_epoch = partition.log().epochs().at(Offset(end - 1)).unwrap_or(LeaderEpoch::NONE);
     partition
         .evict(StoredCopy { end: Offset(end), last_epoch, incarnation: 1 }, None, NOW_MS)
         .unwrap();
@@ -149,9 +149,9 @@ async fn catch_up(follower: &Arc<Partition>, leader: &Arc<Partition>) {
         assert!(ours.log_end_offset() > from);
     }
     assert_eq!((ours.log_start_offset(), ours.log_end_offset()), (log_start_offset, end));
-    assert!((0..end.0).all(|at| ours.epoch_at(Offset(at)) == theirs.epoch_at(Offset(at))));
+    assert!((0..end.0).all(|at| ours.epochs().at(Offset(at)) == theirs.epochs().at(Offset(at))));
     let ids = |log: &Log| -> Vec<_> {
-        log.active_producers().iter().map(|producer| producer.producer_id).collect()
+        log.producers().active().iter().map(|producer| producer.producer_id).collect()
     };
     assert_eq!((ids(&ours), ids(&ours).len() as i64), (ids(&theirs), end.0));
 }
@@ -160,7 +160,7 @@ async fn catch_up(follower: &Arc<Partition>, leader: &Arc<Partition>) {
 async fn a_new_replica_copies_only_the_local_records() {
     let (leader, follower) = (leader().await, tiered());
     catch_up(&follower, &leader).await;
-    assert_eq!((offsets(&follower), follower.log().evicted_incarnation()), ([0, 6, 10], Some(1)));
+    assert_eq!((offsets(&follower), follower.log().evicted().incarnation()), ([0, 6, 10], Some(1)));
     // Elections see no difference between replicas that have evicted different offsets.
     evict(&follower, 10);
     let report = |it: &Partition| log_report(it.id(), LeaderEpoch(1), &it.log(), Offset(10), true);

@@ -158,7 +158,7 @@ impl Read {
     async fn search_store(self) -> Option<()> {
         loop {
             let from = self.next_offset()?;
-            let evicted = self.replica.log().evicted_offsets().filter(|it| it.contains(&from))?;
+            let evicted = self.replica.log().evicted().offsets().filter(|it| it.contains(&from))?;
             let found = self
                 .replica
                 .storage()

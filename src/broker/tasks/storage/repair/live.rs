@@ -46,7 +46,7 @@ impl Scanner<'_> {
             return Ok(Scanned::Unprovable);
         }
         let (mut from, pool) = (range.start, &self.partition.io().background);
-        let active = self.partition.log().active_producers();
+        let active = self.partition.log().producers().active();
         let mut scan = LiveScan::new(range.start..range.end.min(copy_end), KEY_BYTES, &active);
         while from < copy_end {
             let (batches, end) = match stored.read(from..copy_end, self.timeout).await {

@@ -240,7 +240,8 @@ impl Task {
     fn refresh(&mut self, id: TopicPartition) {
         let Repair { partitions, metrics, .. } = &self.shared.repair;
         let partition = partitions.lookup(id).filter(|partition| !partition.storage().is_offline());
-        let damaged = partition.iter().flat_map(|partition| partition.log().damaged_ranges());
+        let damaged =
+            partition.iter().flat_map(|partition| partition.log().segments().damaged_ranges());
         let damaged = damaged.map(|range| range.offsets).collect();
         let found = self.schedule.handle_damage(id, damaged, self.now_ms());
         metrics.damaged_ranges.increment(found as u64);

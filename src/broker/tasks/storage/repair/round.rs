@@ -124,7 +124,7 @@ impl Round<'_> {
         let partition =
             repair.partitions.lookup(id).filter(|partition| !partition.storage().is_offline());
         let partition = partition.ok_or(RepairError::NoReplica)?;
-        let damaged = partition.log().damaged_ranges();
+        let damaged = partition.log().segments().damaged_ranges();
         let (grace_end, accepts_loss) = (Instant::now() + grace, confirmed.is_some());
         let round = Round { repair, surveys: &shared.surveys, partition, grace_end, accepts_loss };
         let (mut lost, mut failure) = (Vec::new(), None);
@@ -160,7 +160,7 @@ impl Round<'_> {
     }
 
     fn damage_within(&self, range: &Range<Offset>) -> Option<Range<Offset>> {
-        let damaged = self.partition.log().damaged_ranges().into_iter();
+        let damaged = self.partition.log().segments().damaged_ranges().into_iter();
         damaged.map(|it| it.offsets).find(|it| range.contains(&it.start))
     }
 
@@ -173,7 +173,7 @@ impl Round<'_> {
         let (log, now_ms) = (self.partition.log(), self.repair.clock.wall_ms());
         let (first, last) = (range.start, range.end.plus(-1));
         let pool = &self.partition.io().background;
-        let mut patch = Some(pool.run(move || log.begin_patch(range, now_ms)).await??);
+        let mut patch = Some(pool.run(move || Patch::begin(&log, range, now_ms)).await??);
         let filled = self.fill(&mut patch, source).await;
         // Dropping a patch removes its files, so that blocks too.
         let is_complete = matches!(filled, Ok(Some(_)));

@@ -82,7 +82,9 @@ impl Shared {
         let partitions = &self.repair.partitions;
         let has_problem = |partition: &Arc<Partition>| {
             let log = partition.log();
-            log.is_damaged() || log.lost_tail().is_some() || partition.state().conflict().is_some()
+            log.segments().is_damaged()
+                || log.lost_tail().is_some()
+                || partition.state().conflict().is_some()
         };
         let mut replicas: Vec<_> = match ids {
             Some(ids) => ids.into_iter().filter_map(|id| partitions.lookup(id)).collect(),
@@ -97,8 +99,9 @@ impl Shared {
                 log_start_offset: log.log_start_offset(),
                 log_end_offset: log.log_end_offset(),
                 high_watermark: partition.state().known_high_watermark(),
-                last_epoch: log.epoch_at(log.log_end_offset().plus(-1)),
+                last_epoch: log.epochs().at(log.log_end_offset().plus(-1)),
                 damaged: log
+                    .segments()
                     .damaged_ranges()
                     .into_iter()
                     .map(|it| (it.offsets, it.cause))

@@ -56,7 +56,7 @@ async fn extend(repair: &Repair, partition: &Arc<Partition>) -> Result<(), Bucke
     let Ok(Ok(usable_bytes)) = measure.await else { return Ok(()) };
     // A log whose directory is lost lacks its whole history, and nothing is evicted without a leader.
     let max_bytes = usable_bytes / 4;
-    while !log.is_volume_nearly_full() {
+    while !log.volume().is_nearly_full() {
         let mut end = log.log_end_offset();
         let Some((Found::Batches { mut batches, .. }, written_in)) =
             stored.read_after(end, max_bytes, READ_TIMEOUT).await?

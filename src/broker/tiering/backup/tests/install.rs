@@ -58,7 +58,7 @@ impl Disk {
         let (origin, leader_epoch) = (Origin::Coordinator, LeaderEpoch(7));
         let how = Append { origin, leader_epoch, log_append_time_ms: None, now_ms: 0 };
         self.log.append(&[batch], how).unwrap();
-        self.log.high_watermark_moved(self.log.log_end_offset());
+        self.log.producers().high_watermark_moved(self.log.log_end_offset());
     }
 
     /// Appends one batch, in the transaction of `producer` if there is one.
@@ -126,7 +126,7 @@ impl Disk {
             (manifest.end_offset, manifest.stable_offset, manifest.decided_offset) =
                 (end, end, end);
         }
-        manifest.epochs = self.log.leader_epochs();
+        manifest.epochs = self.log.epochs().all();
         store(bucket, manifest).await;
     }
 
@@ -183,7 +183,7 @@ impl Replica for Disk {
         let left = self.changes.load(Ordering::Relaxed).checked_sub(1)?;
         self.changes.store(left, Ordering::Relaxed);
         let outcome = job(&self.log);
-        self.log.high_watermark_moved(self.log.log_end_offset());
+        self.log.producers().high_watermark_moved(self.log.log_end_offset());
         Some(outcome)
     }
 }
@@ -231,10 +231,10 @@ async fn a_tiered_partition_downloads_nothing_and_its_transactions_keep_their_ou
     let log = &disk.log;
     let offsets = [log.log_start_offset(), log.local_start_offset(), log.log_end_offset()];
     assert_eq!(offsets, [0, 5, 7].map(Offset));
-    assert_eq!(log.evicted_incarnation(), Some(2));
+    assert_eq!(log.evicted().incarnation(), Some(2));
     assert_eq!(disk.markers(5), [(1, true), (2, false)]);
-    assert_eq!(log.first_unstable_offset(Offset(7)), None);
-    let epochs = log.leader_epochs().into_iter().map(|it| (it.epoch.0, it.start_offset.0));
+    assert_eq!(log.producers().first_unstable_offset(Offset(7)), None);
+    let epochs = log.epochs().all().into_iter().map(|it| (it.epoch.0, it.start_offset.0));
     assert_eq!(Vec::from_iter(epochs), [(7, 0), (1_007, 5)]);
 }
 
@@ -293,7 +293,7 @@ async fn a_restore_does_not_restart_the_retention() {
     let (disk, image) = (Disk::new(1), restored(&bucket).await);
     disk.log.set_config(Arc::new(LogConfig { tracks_arrivals: true, ..LogConfig::default() }));
     disk.install(&bucket, &image, at(1, 0)).await.unwrap();
-    let segments = disk.log.local_segments(9);
+    let segments = disk.log.segments().describe(9);
     assert_eq!(segments.iter().filter_map(|it| it.retention_start_ms).max(), Some(4));
 }
 

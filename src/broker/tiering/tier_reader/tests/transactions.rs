@@ -45,7 +45,7 @@ async fn truncated(offset: i64, has_store: bool) -> (i64, Vec<i64>) {
         log.append(&[batch], how).unwrap();
     }
     let end = log.log_end_offset();
-    log.high_watermark_moved(end);
+    log.producers().high_watermark_moved(end);
     for offsets in [Offset(0)..Offset(2), Offset(2)..Offset(6), Offset(6)..end] {
         let request = ExportRequest {
             offsets,
@@ -63,14 +63,14 @@ async fn truncated(offset: i64, has_store: bool) -> (i64, Vec<i64>) {
         store.upload_with(&mut tiered.manifest, found.batches.into(), trailer).await;
     }
     log.evict(StoredCopy { end, last_epoch: leader_epoch, incarnation: 0 }, None, end, 0).unwrap();
-    tiered.replica.evicted = log.evicted_offsets().unwrap();
+    tiered.replica.evicted = log.evicted().offsets().unwrap();
 
     let truncation = Some(Truncation { offset: Offset(offset), epoch: LeaderEpoch(1) });
     let mirror = MirrorPartition { since_epoch: LeaderEpoch(0), phase: Phase::Copying, truncation };
     let at = log.evicted_truncation(&mirror).unwrap();
     let open = reader(&store).open_transactions(&tiered.replica, at, 0).await.unwrap();
     log.prepare_mirror_with(&mirror, has_store.then_some(open)).unwrap();
-    let firsts = log.active_producers().into_iter().filter_map(|it| it.txn_first_offset);
+    let firsts = log.producers().active().into_iter().filter_map(|it| it.txn_first_offset);
     (log.log_end_offset().0, firsts.map(|first| first.0).collect())
 }
 

@@ -1,7 +1,7 @@
 //! What comes in between as a move ends.
 
 use ottla_core::base::{DirectoryId, NodeId, Offset, TopicId};
-use ottla_log::{Dir as _, SimDir, SimFault, SimOperation};
+use ottla_log::{Dir as _, Patch, SimDir, SimFault, SimOperation};
 use ottla_metadata::{
     Batch, directory,
     records::{LeaderChange, PartitionChangeRecord, RegisterBrokerRecord},
@@ -48,7 +48,7 @@ async fn moved() -> ([SimDir; 2], Partitions) {
 fn fail(dir: &SimDir, directory: &LogDirectory) {
     let operation = SimOperation::Write;
     dir.inject(SimFault { operation, path_contains: String::new(), after: 0, errno: 5 });
-    directory.note_moved("any-0", Offset::ZERO).unwrap_err();
+    directory.moved().insert("any-0", Offset::ZERO).unwrap_err();
 }
 
 fn to_tell(partitions: &Partitions) -> Option<DirectoryId> {
@@ -116,7 +116,8 @@ async fn a_move_that_meets_damage_waits_for_the_repair() {
     for _ in 0..2 {
         assert!(matches!(partitions.step(&one).await, Ok(Stepped::Waits)));
     }
-    let mut patch = log.begin_patch(log.damaged_ranges().remove(0).offsets, 0).unwrap();
+    let mut patch =
+        Patch::begin(&log, log.segments().damaged_ranges().remove(0).offsets, 0).unwrap();
     patch.append(&[intact.clone().into()]).unwrap();
     patch.commit().unwrap();
     assert!(matches!(partitions.step(&one).await, Ok(Stepped::Ended)));
@@ -138,7 +139,8 @@ async fn a_step_that_hangs_delays_only_the_deletion_of_its_replica() {
         }
         partitions.create_postponed(&without).await.unwrap();
         assert!(partitions.moves().is_empty() && !partitions.has_postponed());
-        let is_empty = |one: &Arc<LogDirectory>| one.logs().is_empty() && one.moved().is_empty();
+        let is_empty =
+            |one: &Arc<LogDirectory>| one.logs().is_empty() && one.moved().names().is_empty();
         assert!(partitions.directories().iter().all(is_empty));
     }
 }
