@@ -61,7 +61,7 @@ use ottla_metadata::{Batch, ConfigResource, MetadataImage, Release};
 use rand::Rng;
 
 use self::{
-    leadership::{election, isr},
+    leadership::{election, isr, resignation},
     placement::{directories, reassign},
     principals::{acls, quotas, tokens, users},
 };
@@ -235,6 +235,7 @@ impl Controller {
                 self.fence_silent(image, &r, now_ms).map(Response::FenceSilent)
             }
             Request::AlterPartition(r) => isr::alter(&view, &r).map(Response::AlterPartition),
+            Request::Resign(r) => resignation::decide(&view, &r).map(Response::Resign),
             Request::LogReports(r) => {
                 self.reports.handle(&view, r, now_ms).map(Response::LogReports)
             }

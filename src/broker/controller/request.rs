@@ -14,7 +14,7 @@ use kafka_protocol::{
 };
 use ottla_core::security::Principal;
 use ottla_limits::quota::Enforcement;
-use ottla_metadata::RemoteRequest;
+use ottla_metadata::{RemoteRequest, ResignRequest, ResignResponse};
 use prost::Message;
 
 use super::{
@@ -208,10 +208,12 @@ requests! {
         LinkChange(LinkChangeRequest => LinkChangeResponse) = -5;
         /// Fences the brokers that the failure detector found silent. It never leaves the process.
         FenceSilent(FenceSilentRequest => FenceSilentResponse) = -6;
+        /// Resigns faulty replicas. Below metadata level 7, send `wire::former_resignations` instead.
+        Resign(ResignRequest => ResignResponse) = -7;
     }
     // Sent as AlterPartition, as `wire::tagged` describes.
     tagged {
-        /// Reports the logs of leaderless partitions, resignations and takeovers.
+        /// Reports the logs of leaderless partitions, and requests takeovers.
         LogReports(LogReportsRequest => Result<(), ResponseError>);
         /// Records the cluster's object store, or the progress of a purge.
         Remote(RemoteRequest => Result<(), ResponseError>);

@@ -153,6 +153,11 @@ impl MetadataImage {
         self.metadata_version() >= 7
     }
 
+    /// Whether every controller knows [`ResignRequest`](crate::ResignRequest).
+    pub fn supports_resign_request(&self) -> bool {
+        self.metadata_version() >= 7
+    }
+
     pub fn supports_share_groups(&self) -> bool {
         self.feature(SHARE_VERSION).unwrap_or(0) >= 1
     }

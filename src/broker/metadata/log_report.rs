@@ -10,7 +10,7 @@ pub struct LogReports {
     /// The logs of leaderless partitions.
     #[prost(message, repeated, tag = "1")]
     pub logs: Vec<LogReport>,
-    /// The replicas that resign because they are being repaired, or because of their disks.
+    /// The replicas that resign. From metadata level 7, a `ResignRequest` carries them instead.
     #[prost(message, repeated, tag = "2")]
     pub resignations: Vec<PartitionId>,
     #[prost(message, repeated, tag = "3")]

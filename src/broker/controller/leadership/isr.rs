@@ -2,7 +2,8 @@
 //! names a broker that is fenced, shutting down or of another epoch (KIP-841, KIP-903), or whose log
 //! directory with the replica is offline (KIP-858).
 //!
-//! Differs from Kafka: a leader resigns by requesting an ISR without itself.
+//! Differs from Kafka: an ISR without the leader is its `resignation`, as brokers send it below
+//! metadata level 7.
 
 use kafka_protocol::{
     ResponseError,
@@ -13,13 +14,15 @@ use kafka_protocol::{
     },
 };
 use ottla_core::base::{BrokerEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
-use ottla_metadata::{MetadataImage, MinIsr, Partition, records::PartitionChangeRecord};
+use ottla_metadata::{
+    Epochs, MetadataImage, Partition, Resignation, ResignationCause, records::PartitionChangeRecord,
+};
 
 use crate::{
     Decision, View,
     brokers::{RulesByTopic, registered},
     draft::Draft,
-    leadership::election::Change,
+    leadership::{election::Change, resignation::resign},
 };
 
 pub(crate) fn alter(
@@ -72,14 +75,18 @@ fn alter_one(
     let image = draft.image();
     let topic = image.topic(at.topic).ok_or(ResponseError::UnknownTopicId)?;
     let partition = topic.partition(at.partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
-    let isr = validate(image, partition, leader, wanted)?;
+    let epochs =
+        Epochs { leader_epoch: wanted.leader_epoch, partition_epoch: wanted.partition_epoch };
+    check_leader(partition, leader, epochs)?;
+    let isr = validate(image, partition, wanted)?;
+    if !isr.contains(&leader) {
+        let resignation = Resignation::of_leader(at, ResignationCause::Unspecified, isr, epochs);
+        resign(view, draft, rules, leader, &resignation)?;
+        return Ok(true);
+    }
     let rules = rules.of(view, at.topic);
     let recovered = wanted.leader_recovery_state == 0;
-    let mut change = Change { isr, recovered, ..Change::of(at, partition, image, rules) };
-    let has_resigned = !change.isr.contains(&leader);
-    if has_resigned {
-        resign(&mut change, leader);
-    }
+    let change = Change { isr, recovered, ..Change::of(at, partition, image, rules) };
     let record = change.build().unwrap_or_else(|| {
         // Differs from Kafka: asking for what is so already raises the partition epoch. A leader asks
         // for that to make sure that no earlier question of its own is acted on any more.
@@ -88,49 +95,39 @@ fn alter_one(
         record
     });
     draft.add_alone(record);
-    Ok(has_resigned)
+    Ok(false)
 }
 
-/// Elects a member of the requested ISR. That replaces the ISR only if it has `min.insync.replicas`
-/// and a majority of the replicas. Otherwise the old leader stays in sync, and can lead again if its
-/// successors fail.
-fn resign(change: &mut Change<'_>, leader: NodeId) {
-    let partition = change.partition;
-    change.barred = Some(leader);
-    if change.isr.len() < quorum(partition, change.rules.min_isr) {
-        change.preferred = change.isr.first().copied();
-        change.isr = partition.isr.to_vec();
-    }
-}
-
-/// The fewest ISR members that a leader with a slow or faulty disk or link may leave behind.
-pub(super) fn quorum(partition: &Partition, min_isr: MinIsr) -> usize {
-    let settled = partition.replicas.len().saturating_sub(partition.adding_replicas.len());
-    min_isr.of(partition).max(settled / 2 + 1).max(2)
-}
-
-/// The ISR that a leader may have.
-fn validate(
-    image: &MetadataImage,
+/// Checks that `leader` leads the partition, and that its request is based on the current state.
+pub(super) fn check_leader(
     partition: &Partition,
     leader: NodeId,
-    wanted: &Wanted,
-) -> Result<Vec<NodeId>, ResponseError> {
+    epochs: Epochs,
+) -> Result<(), ResponseError> {
     // Epochs from the future are those of another controller's decisions, not yet seen here.
-    if wanted.leader_epoch > partition.leader_epoch.0
-        || wanted.partition_epoch > partition.partition_epoch.0
+    if epochs.leader_epoch > partition.leader_epoch.0
+        || epochs.partition_epoch > partition.partition_epoch.0
     {
         return Err(ResponseError::NotController);
     }
-    if wanted.leader_epoch < partition.leader_epoch.0 {
+    if epochs.leader_epoch < partition.leader_epoch.0 {
         return Err(ResponseError::FencedLeaderEpoch);
     }
     if partition.leader != Some(leader) {
         return Err(ResponseError::InvalidRequest);
     }
-    if wanted.partition_epoch < partition.partition_epoch.0 {
+    if epochs.partition_epoch < partition.partition_epoch.0 {
         return Err(ResponseError::InvalidUpdateVersion);
     }
+    Ok(())
+}
+
+/// The requested ISR, if it is valid.
+fn validate(
+    image: &MetadataImage,
+    partition: &Partition,
+    wanted: &Wanted,
+) -> Result<Vec<NodeId>, ResponseError> {
     // Version 2 names brokers without their epochs.
     let members: Vec<(NodeId, Option<BrokerEpoch>)> = if wanted.new_isr.is_empty() {
         let with_epochs = wanted.new_isr_with_epochs.iter();
@@ -141,9 +138,7 @@ fn validate(
     };
     let isr: Vec<NodeId> = members.iter().map(|(node, _)| *node).collect();
     let twice = (1..isr.len()).any(|i| isr[..i].contains(&isr[i]));
-    let may_resign = !isr.is_empty() && isr.iter().all(|node| partition.isr.contains(node));
-    let has_leader = isr.contains(&leader) || may_resign;
-    if twice || !has_leader || isr.iter().any(|node| !partition.replicas.contains(node)) {
+    if twice || isr.is_empty() || isr.iter().any(|node| !partition.replicas.contains(node)) {
         return Err(ResponseError::InvalidRequest);
     }
     let recovering = wanted.leader_recovery_state != 0;

@@ -1,5 +1,5 @@
-//! Handles the brokers' reports about their logs: elects leaders on that [`Evidence`], lets
-//! damaged replicas resign, and lets a follower with the last copy of records take over.
+//! Handles the brokers' reports about their logs: elects leaders on that [`Evidence`], and lets a
+//! follower with the last copy of records take over.
 //!
 //! State: the reports for each leaderless partition. It is soft, because brokers repeat their reports
 //! until a leader is elected. A report counts only in its leader epoch and broker epoch.
@@ -20,12 +20,13 @@ use tracing::warn;
 use super::{
     election::{Change, Rules},
     evidence::{Evidence, Replica},
-    isr::quorum,
+    resignation::resign,
 };
 use crate::{
     Decision, View,
     brokers::{RulesByTopic, may_lead, registered},
     draft::Draft,
+    wire::former_resignations,
 };
 
 /// How long an election waits for replicas that it can do without.
@@ -72,13 +73,9 @@ impl Reports {
             Err(error) => return Decision::answer(Err(error)),
         };
         let (mut draft, mut rules) = (Draft::new(view.image), RulesByTopic::default());
-        for at in reports.resignations.into_iter().map(TopicPartition::from) {
-            let rules = rules.of(view, at.topic);
-            if let Some(record) =
-                resign(draft.image(), at, broker.id, rules, reports.keeps_majority)
-            {
-                draft.add_alone(record);
-            }
+        for resignation in former_resignations::in_log_reports(&reports) {
+            // The response has no place for the rejection of one resignation.
+            let _ = resign(view, &mut draft, &mut rules, broker.id, &resignation);
         }
         for takeover in reports.takeovers {
             if let Some(record) = take_over(draft.image(), takeover, broker.id) {
@@ -211,32 +208,6 @@ impl Reports {
         let overdue = self.0.get_mut(&at).filter(|round| now_ms >= round.since_ms + WARN_AFTER_MS);
         overdue.is_some_and(|round| !std::mem::replace(&mut round.has_warned, true))
     }
-}
-
-/// Moves the leadership off a replica, and removes it from the ISR unless writes need it or, with
-/// `keeps_majority`, a majority does. Its acknowledgements stay valid, because any damage is below its
-/// log end.
-fn resign(
-    image: &MetadataImage,
-    at: TopicPartition,
-    node: NodeId,
-    rules: Rules,
-    keeps_majority: bool,
-) -> Option<PartitionChangeRecord> {
-    let partition = image.partition(at).filter(|partition| partition.isr.contains(&node))?;
-    let others: Vec<_> = partition.isr.iter().copied().filter(|other| *other != node).collect();
-    let available = others.iter().filter(|other| may_lead(image, partition, **other)).count();
-    if available == 0 {
-        return None;
-    }
-    let needed =
-        if keeps_majority { quorum(partition, rules.min_isr) } else { rules.min_isr.of(partition) };
-    let isr = if available >= needed { others } else { partition.isr.to_vec() };
-    let change = Change { isr, barred: Some(node), ..Change::of(at, partition, image, rules) };
-    let mut record = change.build()?;
-    // A new epoch ends the replica's subscription, so that the leader does not add it back.
-    record.leader.get_or_insert(LeaderChange { leader: partition.leader.map(|leader| leader.0) });
-    Some(record)
 }
 
 /// Elects an in-sync follower. Of several requests in one leader epoch, only the first succeeds.

@@ -6,5 +6,6 @@ pub(super) mod evidence;
 pub(super) mod isr;
 pub(super) mod log_reports;
 mod rebalance;
+pub(super) mod resignation;
 pub(super) mod upkeep;
 pub(super) mod zones;

@@ -55,6 +55,7 @@ mod rebalance;
 mod recovery;
 mod remote;
 mod replica_defaults;
+mod resignations;
 mod restore;
 mod shutdown;
 mod state_topics;

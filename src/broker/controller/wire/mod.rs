@@ -15,6 +15,7 @@
 //!
 //! The shape guard checks every Kafka message before the codec decodes it.
 
+pub mod former_resignations;
 pub(super) mod tagged;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
