@@ -71,6 +71,7 @@ pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
     ("broker/tiering/tier", &["load", "status"]),
     ("broker/replication/leader", &[]),
     ("broker/replication/follower", &[]),
+    ("broker/replication/health", &[]),
     ("broker/replication/repair", &[]),
     ("broker/tasks/watchdog/stalls", &[]),
     ("link/mirror/machine", &[]),

@@ -548,8 +548,14 @@ impl Sim {
                     self.close(at.host)?;
                 }
             }
-            (RequestKind::Isr(epoch, number), Response::AlterPartition(response)) => {
-                let answer = isr_request::answer(&response, self.cluster.partition);
+            (RequestKind::Isr(epoch, number), response) => {
+                let answer = match &response {
+                    Response::AlterPartition(response) => {
+                        isr_request::answer(response, self.cluster.partition)
+                    }
+                    Response::Resign(response) => isr_request::resignation_answer(response, 0),
+                    _ => return Ok(()),
+                };
                 self.counts.altered += u64::from(answer.is_ok());
                 self.counts.rejected += u64::from(answer.is_err());
                 self.altered(at, epoch, number, answer);

@@ -3,7 +3,7 @@
 
 use ottla_controller::Request;
 use ottla_log::{Append, Origin};
-use ottla_metadata::{MetadataImage, MinIsr, Partition};
+use ottla_metadata::{MetadataImage, MinIsr, Partition, ResignRequest};
 use ottla_replication::{
     follower::{self, Action, Follower, FollowerConfig},
     isr_request,
@@ -213,10 +213,16 @@ impl Sim {
         }
         if let Some((asked, broker_epoch)) = asked.zip(broker_epoch) {
             self.say(|| format!("node {} sends {asked:?}", host + 1));
-            let questions = [(self.cluster.partition, &asked)];
-            let request = isr_request::request(node, broker_epoch, &questions);
-            let question = RequestKind::Isr(asked.leader_epoch, asked.number);
-            self.ask(here, question, Request::AlterPartition(request));
+            let at = self.cluster.partition;
+            let request = match isr_request::resignation(at, &asked) {
+                Some(one) => Request::Resign(ResignRequest::new(node, broker_epoch, vec![one])),
+                None => Request::AlterPartition(isr_request::request(
+                    node,
+                    broker_epoch,
+                    &[(at, &asked)],
+                )),
+            };
+            self.ask(here, RequestKind::Isr(asked.leader_epoch, asked.number), request);
             self.at(250, Event::RequestTimeout(here, asked.leader_epoch, asked.number));
         }
         Ok(())

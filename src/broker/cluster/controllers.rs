@@ -6,8 +6,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use ottla_controller::{Controller, Request, Response, wire};
+use ottla_controller::{
+    Controller, Request, Response,
+    wire::{self, former_resignations},
+};
 use ottla_core::base::NodeId;
+use ottla_metadata::{ResignRequest, ResignResponse};
 use tokio::time::Instant;
 
 use super::{
@@ -109,6 +113,31 @@ impl Controllers {
         deadline: Instant,
     ) -> Result<(Response, u64), LeaderError> {
         self.send(request, None, false, deadline).await
+    }
+
+    /// Like [`Controllers::request_once`], in the form that the metadata level allows.
+    ///
+    /// # Errors
+    /// See [`LeaderError`].
+    pub async fn resign(
+        &self,
+        request: ResignRequest,
+        deadline: Instant,
+    ) -> Result<ResignResponse, LeaderError> {
+        let quorum = self.local.quorum().ok_or(LeaderError::NoCluster)?;
+        // Stale metadata can only show the lower level, whose requests every controller knows.
+        if quorum.image().supports_resign_request() {
+            return match self.request_once(Request::Resign(request), deadline).await? {
+                (Response::Resign(response), _) => Ok(response),
+                _ => Err(LeaderError::Unknown),
+            };
+        }
+        let mut responses = Vec::new();
+        for former in former_resignations::requests(&request) {
+            let (response, _) = self.request_once(former, deadline).await?;
+            responses.push(response);
+        }
+        former_resignations::response(&request, &responses).ok_or(LeaderError::Unknown)
     }
 
     async fn send(

@@ -1,4 +1,5 @@
-//! Encodes a leader's ISR changes as AlterPartition, version 3, and decodes the response.
+//! Encodes a leader's ISR changes as AlterPartition, version 3, and its resignations as Resign. Decodes
+//! the responses.
 
 use kafka_protocol::{
     ResponseError,
@@ -8,6 +9,7 @@ use kafka_protocol::{
     },
 };
 use ottla_core::base::{BrokerEpoch, NodeId, TopicPartition};
+use ottla_metadata::{Epochs, ResignResponse, Resignation};
 
 use super::leader::{AlterError, AlterPartition};
 
@@ -59,6 +61,20 @@ pub fn answer(response: &AlterPartitionResponse, at: TopicPartition) -> Result<(
     let partition = partitions.find(|p| p.partition_index == at.partition.0);
     let partition = partition.ok_or(AlterError::Unanswered)?;
     check(partition.error_code)
+}
+
+/// The resignation that `asked` is. `None` for an ISR change, which belongs in a [`request`].
+pub fn resignation(at: TopicPartition, asked: &AlterPartition) -> Option<Resignation> {
+    let successors = asked.isr.iter().map(|(node, _)| *node);
+    let epochs = Epochs::new(asked.leader_epoch, asked.partition_epoch);
+    Some(Resignation::of_leader(at, asked.resignation?, successors, epochs))
+}
+
+/// Like [`answer`], for the resignation at `index` in its request.
+pub fn resignation_answer(response: &ResignResponse, index: usize) -> Result<(), AlterError> {
+    let check = |code: i32| i16::try_from(code).map_or(Err(AlterError::Unanswered), check);
+    check(response.error_code)?;
+    check(*response.error_codes.get(index).ok_or(AlterError::Unanswered)?)
 }
 
 fn check(code: i16) -> Result<(), AlterError> {
@@ -117,5 +133,16 @@ mod tests {
         assert_eq!(answer(&response(0), elsewhere), Err(AlterError::Unanswered));
         let whole = response(0).with_error_code(ResponseError::NotController.code());
         assert_eq!(answer(&whole, at()), Err(AlterError::Unanswered));
+    }
+
+    #[test]
+    fn each_resignation_has_the_result_at_its_index() {
+        let fenced = ResponseError::FencedLeaderEpoch.code().into();
+        let response = ResignResponse { error_code: 0, error_codes: vec![0, fenced] };
+        let results = [0, 1, 2].map(|index| resignation_answer(&response, index));
+        assert_eq!(results, [Ok(()), Err(AlterError::Outdated), Err(AlterError::Unanswered)]);
+        let error_code = ResponseError::StaleBrokerEpoch.code().into();
+        let stale = ResignResponse { error_code, error_codes: Vec::new() };
+        assert_eq!(resignation_answer(&stale, 0), Err(AlterError::Outdated));
     }
 }

@@ -21,6 +21,7 @@ mod alter;
 mod bug;
 mod deadlines;
 pub mod follower;
+pub mod health;
 mod held_requests;
 mod internal_log;
 pub mod io;
@@ -54,7 +55,7 @@ pub(crate) use manager::Obstacle;
 pub use manager::{
     OpenError, Partitions, PartitionsConfig,
     directories::Misplaced,
-    log_reports::{ResignationCause, log_report},
+    log_reports::log_report,
     moves::{Move, MoveError, Stepped, split as split_log_name},
     replacement::Lost,
 };

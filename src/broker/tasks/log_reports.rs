@@ -1,13 +1,13 @@
 //! Sends the controller the logs of leaderless partitions, until it elects a leader, the
-//! resignations of damaged or full replicas, and the followers' requests to lead.
+//! resignations that have no epochs, and the followers' requests to lead.
 
 use std::{sync::Arc, time::Duration};
 
 use ottla_cluster::{Controllers, LogReportDelay};
 use ottla_controller::{LogReportsRequest, Request, Response};
 use ottla_core::base::{LeaderEpoch, NodeId, TopicPartition};
-use ottla_metadata::{LogReports, Takeover};
-use ottla_replication::{Partitions, ResignationCause};
+use ottla_metadata::{LogReports, ResignRequest, Resignation, ResignationCause, Takeover};
+use ottla_replication::Partitions;
 use tokio::time::{self, Instant};
 use tracing::debug;
 
@@ -29,9 +29,7 @@ impl LogReporter {
     /// Runs until it is aborted.
     pub async fn run(self) {
         loop {
-            let resigning =
-                ResignationCause::ALL.map(|cause| self.partitions.resigning(cause).len());
-            let pending = self.partitions.leaderless().len() + resigning.iter().sum::<usize>();
+            let pending = self.partitions.leaderless().len() + self.partitions.resigning().len();
             let requests = u32::try_from(pending.div_ceil(REQUEST_MAX)).unwrap_or(u32::MAX);
             tokio::select! {
                 () = self.partitions.wait_for_reports() => {}
@@ -47,14 +45,9 @@ impl LogReporter {
         if self.delay.is_active() {
             return None;
         }
-        for cause in ResignationCause::ALL {
-            let keeps_majority = cause == ResignationCause::Disk;
-            for ids in self.partitions.resigning(cause).chunks(REQUEST_MAX) {
-                let resignations = ids.iter().copied().map(Into::into).collect();
-                self.send(LogReports { resignations, keeps_majority, ..LogReports::default() })
-                    .await?;
-                self.partitions.handle_resigned(cause, ids);
-            }
+        for resigning in self.partitions.resigning().chunks(REQUEST_MAX) {
+            self.resign(resigning).await?;
+            self.partitions.handle_resigned(resigning);
         }
         let mut index = 0;
         for partitions in self.partitions.leaderless().chunks(REQUEST_MAX) {
@@ -70,6 +63,21 @@ impl LogReporter {
     pub(crate) async fn take_over(&self, id: TopicPartition, leader_epoch: LeaderEpoch) -> bool {
         let takeovers = vec![Takeover { partition: id.into(), leader_epoch: leader_epoch.0 }];
         self.send(LogReports { takeovers, ..LogReports::default() }).await.is_some()
+    }
+
+    /// Returns `None` unless the controller has decided them. A rejection is final: the replica has
+    /// left the ISR already, or no other member could lead.
+    async fn resign(&self, resigning: &[(ResignationCause, TopicPartition)]) -> Option<()> {
+        let resignations =
+            resigning.iter().map(|(cause, id)| Resignation::of_replica(*id, *cause)).collect();
+        let request = ResignRequest::new(self.node, self.partitions.broker_epoch()?, resignations);
+        match self.controllers.resign(request, Instant::now() + REQUEST_TIMEOUT).await {
+            Ok(response) if response.error_code == 0 => Some(()),
+            outcome => {
+                debug!(?outcome, "cannot send resignations to the controller; retrying");
+                None
+            }
+        }
     }
 
     async fn send(&self, reports: LogReports) -> Option<u64> {

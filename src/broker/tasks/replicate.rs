@@ -1,4 +1,4 @@
-//! Starts replication: inbound replica streams, deadlines and AlterPartition requests.
+//! Starts replication: inbound replica streams, deadlines, and the leaders' requests to the controller.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,6 +6,7 @@ use futures::FutureExt as _;
 use kafka_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
 use ottla_cluster::{Cluster, Controllers};
 use ottla_controller::{Request, Response};
+use ottla_metadata::{ResignRequest, ResignResponse};
 use ottla_replication::Partitions;
 use tokio::{task::JoinSet, time::Instant};
 
@@ -27,8 +28,9 @@ pub fn start(cluster: &Cluster, partitions: &Arc<Partitions>, tasks: &mut JoinSe
     tasks.spawn(async move { manager.log_isr_changes().await });
     let (manager, controllers) = (Arc::clone(partitions), cluster.controllers.clone());
     tasks.spawn(async move {
-        let send = |request| alter_partition(controllers.clone(), request).boxed();
-        manager.ask_controller(&send).await;
+        let alter = |request| alter_partition(controllers.clone(), request).boxed();
+        let resign = |request| resign(controllers.clone(), request).boxed();
+        manager.ask_controller(&alter, &resign).await;
     });
 }
 
@@ -43,4 +45,8 @@ async fn alter_partition(
         Ok((Response::AlterPartition(response), _)) => Some(response),
         _ => None,
     }
+}
+
+async fn resign(controllers: Controllers, request: ResignRequest) -> Option<ResignResponse> {
+    controllers.resign(request, Instant::now() + PATIENCE).await.ok()
 }

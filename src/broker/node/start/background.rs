@@ -117,7 +117,6 @@ impl Startup {
             stop.clone(),
         ));
         let resignations = Resignations {
-            node,
             partitions: partitions(),
             published: published.clone(),
             health: Arc::clone(&cluster.health),

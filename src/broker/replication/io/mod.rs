@@ -124,12 +124,12 @@ impl DirectoryIo {
     }
 
     pub(super) fn appends_hang(&self, timeout: Duration) -> bool {
-        self.queues.lock().oldest_append().is_some_and(|scheduled| scheduled.elapsed() > timeout)
+        self.append_wait() > timeout
     }
 
-    /// Whether an append has been unfinished for `append_timeout`, or a read of records hangs.
-    pub(super) fn holds_clients(&self, append_timeout: Duration) -> bool {
-        self.appends_hang(append_timeout) || self.reader.is_stalled()
+    /// How long the oldest unfinished append has waited.
+    pub(super) fn append_wait(&self) -> Duration {
+        self.queues.lock().oldest_append().map_or(Duration::ZERO, |scheduled| scheduled.elapsed())
     }
 }
 
@@ -198,11 +198,6 @@ impl Partitions {
     #[must_use]
     pub fn disk_hangs(&self) -> bool {
         self.shared.io.iter().any(|io| io.hangs())
-    }
-
-    /// Whether some log directory [holds its clients](DirectoryIo::holds_clients).
-    pub fn disk_holds_clients(&self, append_timeout: Duration) -> bool {
-        self.shared.io.iter().any(|io| io.holds_clients(append_timeout))
     }
 
     /// Samples the disks for [`Self::has_stalled`].

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::base::{BrokerEpoch, NodeId};
+use ottla_metadata::ResignationCause;
 
 use super::{
     AlterError, AlterPartition, Bug, Follower, Leader, Registration, slow_replicas::SlowBug,
@@ -36,6 +37,8 @@ pub(super) struct Pending {
     pub(super) isr: BTreeMap<NodeId, Option<BrokerEpoch>>,
     /// Every replica that is in the ISR if any of the requests takes effect, or none does.
     pub(super) maximal: BTreeSet<NodeId>,
+    /// Why the leader resigns in favor of `isr`, if it does.
+    resignation: Option<ResignationCause>,
     state: State,
     /// A response was lost, so a copy of the request may still be in flight.
     at_large: bool,
@@ -56,15 +59,14 @@ impl Leader {
     pub fn poll_alter_partition(&mut self, now_ms: u64) -> Option<AlterPartition> {
         self.now_ms = now_ms;
         let is_free = self.pending.is_none() && now_ms >= self.ask_ms;
-        // A resignation goes first, because it makes any other change the successor's concern.
-        if is_free && let Some(isr) = self.take_successors().or_else(|| self.changed_isr()) {
+        if is_free && let Some((isr, resignation)) = self.next_request() {
             // Commits wait for a joining replica from now on, because the controller may add and
             // elect it before this node learns of that. They wait for a leaving one until the
             // metadata has removed it.
             let maximal = &isr | &self.registration.isr;
             let isr = isr.into_iter().map(|node| (node, self.joins_as(node))).collect();
             let state = State::Ask(now_ms);
-            self.pending = Some(Pending { isr, maximal, state, at_large: false });
+            self.pending = Some(Pending { isr, maximal, resignation, state, at_large: false });
             self.check_invariants();
         }
         let pending = self.pending.as_mut()?;
@@ -79,6 +81,7 @@ impl Leader {
             leader_epoch: self.registration.leader_epoch,
             partition_epoch: self.registration.partition_epoch,
             isr: pending.isr.iter().map(|(node, epoch)| (*node, *epoch)).collect(),
+            resignation: pending.resignation,
         })
     }
 
@@ -110,6 +113,7 @@ impl Leader {
             // bumps the partition epoch, which invalidates that copy.
             Err(AlterError::IneligibleReplica) if pending.at_large => {
                 pending.isr = self.registration.isr.iter().map(|node| (*node, None)).collect();
+                pending.resignation = None;
                 pending.state = State::Ask(again_ms);
             }
             // The only copy was rejected, so commits need not wait for the joining replicas.
@@ -125,8 +129,7 @@ impl Leader {
     /// metadata that says so.
     pub(crate) fn has_resigned(&self) -> bool {
         self.pending.as_ref().is_some_and(|pending| {
-            pending.state == (State::Answered { is_granted: true })
-                && !pending.isr.contains_key(&self.config.node)
+            pending.state == (State::Answered { is_granted: true }) && pending.resignation.is_some()
         })
     }
 
@@ -143,10 +146,10 @@ impl Leader {
         changed.map(|node| (*node, change(node))).collect()
     }
 
-    /// Whether this leader is slow, and has requested an ISR without itself.
+    /// Whether this leader is slow, and has requested to resign.
     pub(crate) fn resigns_as_slow(&self) -> bool {
-        let omits_leader = |pending: &Pending| !pending.isr.contains_key(&self.config.node);
-        self.pace.is_slow(self.now_ms) && self.pending.as_ref().is_some_and(omits_leader)
+        let resigns = self.pending.as_ref().is_some_and(|pending| pending.resignation.is_some());
+        resigns && self.pace.is_slow(self.now_ms)
     }
 
     pub(super) fn next_question_ms(&self) -> Option<u64> {
@@ -154,6 +157,15 @@ impl Leader {
             None => Some(self.ask_ms),
             Some(Pending { state: State::Ask(at_ms), .. }) => Some(*at_ms),
             Some(_) => None,
+        }
+    }
+
+    /// The ISR to request, or the successors and the cause of a resignation.
+    fn next_request(&mut self) -> Option<(BTreeSet<NodeId>, Option<ResignationCause>)> {
+        // A resignation goes first, because it makes any other change the successor's concern.
+        match self.take_resignation() {
+            Some((cause, successors)) => Some((successors, Some(cause))),
+            None => Some((self.changed_isr()?, None)),
         }
     }
 

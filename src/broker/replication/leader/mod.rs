@@ -36,6 +36,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, Planted};
+use ottla_metadata::ResignationCause;
 
 pub use self::registration::{AlterError, AlterPartition, Registration};
 use self::{
@@ -177,8 +178,8 @@ pub struct Leader {
     pace: Pace,
     /// The probe of the log's end, unless that was committed before this epoch.
     latest: Option<Probe>,
-    /// The replicas in whose favor it has been told to resign.
-    successors: BTreeSet<NodeId>,
+    /// The cause and the successors of a resignation that it has yet to request.
+    resignation: Option<(ResignationCause, BTreeSet<NodeId>)>,
     checked: Option<Checked>,
 }
 
@@ -210,7 +211,7 @@ impl Leader {
             pace: Pace::default(),
             latest: (start.high_watermark < start.log_end_offset)
                 .then(|| Probe::new(start.log_end_offset, now_ms)),
-            successors: BTreeSet::new(),
+            resignation: None,
             checked: None,
         };
         leader.meet_followers();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch};
+use ottla_metadata::ResignationCause;
 
 /// The part of a partition's registration that its leader acts on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl Registration {
     }
 }
 
-/// A leader asks the controller to change who is in sync (KIP-497).
+/// A leader's request to change the ISR (KIP-497), or to resign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterPartition {
     /// Identifies the request within the leadership. Only the response to the latest one counts.
@@ -51,9 +52,11 @@ pub struct AlterPartition {
     pub leader_epoch: LeaderEpoch,
     /// What the change is based on; it holds only while nothing else has changed.
     pub partition_epoch: PartitionEpoch,
-    /// The requested ISR, with the broker epochs of the joining replicas (KIP-903). A leader that
-    /// resigns omits itself.
+    /// The requested ISR, with the broker epochs of the joining replicas (KIP-903). In a
+    /// resignation, these are the successors.
     pub isr: Vec<(NodeId, Option<BrokerEpoch>)>,
+    /// Why the leader resigns, if it does.
+    pub resignation: Option<ResignationCause>,
 }
 
 /// Why the controller did not make the change, or may not have.

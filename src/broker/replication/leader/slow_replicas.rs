@@ -1,7 +1,7 @@
 //! What the leader does about a replica that holds up commits, whether that follows or leads.
 //!
 //! A follower that is slow (`pace`) or unreachable leaves the ISR, and stays out until it keeps up.
-//! A slow leader resigns: it requests an ISR without itself, and the controller elects a member.
+//! A leader resigns if it is slow, or on a verdict of `health`. The controller elects a successor.
 //!
 //! Invariants:
 //! - These requests keep a *quorum* in the ISR: `min.insync.replicas`, and a majority of the
@@ -12,11 +12,13 @@
 use std::collections::BTreeSet;
 
 use ottla_core::base::{NodeId, Planted};
+use ottla_metadata::ResignationCause;
 
 use super::{
-    Follower, Leader,
+    Follower, Leader, Registration,
     pace::{Pace, Peers},
 };
+use crate::health::LinkSample;
 
 /// A new topic or a failover makes many followers connect at once, which can take this long.
 const FIRST_SUBSCRIPTION_MS: u64 = 5_000;
@@ -98,19 +100,23 @@ impl Leader {
     }
 
     /// The fewest ISR members that the removal of a slow replica may leave.
-    pub(crate) fn quorum(&self) -> usize {
+    fn quorum(&self) -> usize {
         self.registration.quorum(self.adding.len())
     }
 
-    /// Whether the active replicas are a quorum without this one, but not without `lost` followers.
-    pub(crate) fn is_cut_from_quorum(&self, lost: usize) -> bool {
-        let active =
-            self.followers.keys().filter(|node| self.registration.active.contains_key(node));
-        let followers = active.count();
-        let quorum = self.quorum();
-        // The second term is `followers + 1 - lost < quorum`, without a subtraction that could
-        // overflow.
-        followers >= quorum && followers + 1 < quorum + lost
+    pub(crate) fn sample_links(&self) -> LinkSample {
+        let Registration { leader_epoch, isr, active, .. } = &self.registration;
+        LinkSample {
+            leader_epoch: *leader_epoch,
+            isr: isr.clone(),
+            quorum: self.quorum(),
+            active_followers: self
+                .followers
+                .keys()
+                .filter(|node| active.contains_key(node))
+                .count(),
+            absent: self.absent_followers().collect(),
+        }
     }
 
     /// Sets the replicas that a reassignment is adding.
@@ -129,8 +135,8 @@ impl Leader {
 
     /// Requests once that one of `successors` leads. They become the ISR if they are a quorum, and
     /// otherwise the ISR stays.
-    pub(crate) fn resign(&mut self, successors: BTreeSet<NodeId>) {
-        self.successors = successors;
+    pub(crate) fn resign(&mut self, cause: ResignationCause, successors: BTreeSet<NodeId>) {
+        self.resignation = Some((cause, successors));
     }
 
     /// Updates the record of every replica.
@@ -193,19 +199,20 @@ impl Leader {
             || SlowBug::ReturnWithoutBackoff.is_planted()
     }
 
-    /// The replicas in whose favor this leader should resign now.
-    pub(super) fn take_successors(&mut self) -> Option<BTreeSet<NodeId>> {
-        // Taken, so that a resignation is requested once. The metadata may have changed since the
-        // successors were chosen.
-        let mut successors = std::mem::take(&mut self.successors);
-        successors.retain(|node| {
-            self.registration.isr.contains(node) && self.registration.active.contains_key(node)
-        });
-        if successors.is_empty() {
-            let is_slow = self.pace.is_slow(self.now_ms);
-            return (is_slow && self.has_reliable_quorum()).then(|| self.reliable().collect());
+    /// The cause and the successors, if this leader should resign now.
+    pub(super) fn take_resignation(&mut self) -> Option<(ResignationCause, BTreeSet<NodeId>)> {
+        // Taken, so that a resignation is requested once.
+        if let Some((cause, mut successors)) = self.resignation.take() {
+            // The metadata may have changed since the successors were chosen.
+            successors.retain(|node| {
+                self.registration.isr.contains(node) && self.registration.active.contains_key(node)
+            });
+            if !successors.is_empty() {
+                return Some((cause, successors));
+            }
         }
-        Some(successors)
+        let resigns = self.pace.is_slow(self.now_ms) && self.has_reliable_quorum();
+        resigns.then(|| (ResignationCause::Slow, self.reliable().collect()))
     }
 
     fn has_reliable_quorum(&self) -> bool {

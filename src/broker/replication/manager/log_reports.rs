@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use ottla_core::base::{LeaderEpoch, Offset, TopicPartition};
 use ottla_log::Log;
-use ottla_metadata::{LogReport, ReportedEpoch};
+use ottla_metadata::{LogReport, ReportedEpoch, ResignationCause};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -18,41 +18,21 @@ const REPORTED_EPOCHS: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     leaderless: Mutex<BTreeSet<TopicPartition>>,
-    repairing: Mutex<BTreeSet<TopicPartition>>,
-    on_faulty_disks: Mutex<BTreeSet<TopicPartition>>,
+    resigning: Mutex<BTreeSet<(ResignationCause, TopicPartition)>>,
     added: Notify,
 }
 
-/// Why a replica resigns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ResignationCause {
-    Repair,
-    /// Its disk is full or hangs.
-    Disk,
-}
-
-impl ResignationCause {
-    pub const ALL: [Self; 2] = [Self::Repair, Self::Disk];
-}
-
 impl Pending {
-    const fn resigning(&self, cause: ResignationCause) -> &Mutex<BTreeSet<TopicPartition>> {
-        match cause {
-            ResignationCause::Repair => &self.repairing,
-            ResignationCause::Disk => &self.on_faulty_disks,
-        }
-    }
-
     pub(crate) fn set_leaderless(&self, id: TopicPartition, is_leaderless: bool) {
         self.set(&self.leaderless, id, is_leaderless);
     }
 
-    fn set(&self, set: &Mutex<BTreeSet<TopicPartition>>, id: TopicPartition, is_member: bool) {
+    fn set<T: Ord>(&self, set: &Mutex<BTreeSet<T>>, entry: T, is_member: bool) {
         if is_member {
-            set.lock().insert(id);
+            set.lock().insert(entry);
             self.added.notify_one();
         } else {
-            set.lock().remove(&id);
+            set.lock().remove(&entry);
         }
     }
 }
@@ -61,13 +41,13 @@ impl Partitions {
     /// While a replica is being repaired, it resigns and does not try to rejoin the ISR.
     pub fn set_repairing(&self, id: TopicPartition, is_repairing: bool) {
         if self.lookup(id).is_some_and(|partition| partition.set_repairing(is_repairing)) {
-            self.reports.set(&self.reports.repairing, id, is_repairing);
+            self.reports.set(&self.reports.resigning, (ResignationCause::Repair, id), is_repairing);
         }
     }
 
-    /// Requests that another replica leads. This one can rejoin the ISR as a follower.
+    /// Resigns a replica for its disk, in any role and epoch. It can rejoin the ISR as a follower.
     pub fn resign(&self, id: TopicPartition) {
-        self.reports.set(&self.reports.on_faulty_disks, id, true);
+        self.reports.set(&self.reports.resigning, (ResignationCause::Disk, id), true);
     }
 
     pub fn is_repairing(&self, id: TopicPartition) -> bool {
@@ -90,14 +70,15 @@ impl Partitions {
         leaderless.iter().filter_map(|id| self.lookup(*id)).collect()
     }
 
-    pub fn resigning(&self, cause: ResignationCause) -> Vec<TopicPartition> {
-        self.reports.resigning(cause).lock().iter().copied().collect()
+    /// The resignations without epochs that the controller has not decided yet.
+    pub fn resigning(&self) -> Vec<(ResignationCause, TopicPartition)> {
+        self.reports.resigning.lock().iter().copied().collect()
     }
 
     /// Each repair resigns once, so that two damaged replicas do not pass the leadership back and forth.
-    pub fn handle_resigned(&self, cause: ResignationCause, ids: &[TopicPartition]) {
-        for id in ids {
-            self.reports.set(self.reports.resigning(cause), *id, false);
+    pub fn handle_resigned(&self, decided: &[(ResignationCause, TopicPartition)]) {
+        for resignation in decided {
+            self.reports.set(&self.reports.resigning, *resignation, false);
         }
     }
 }

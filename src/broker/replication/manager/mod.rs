@@ -8,6 +8,7 @@ mod overdue;
 pub(super) mod reconcile;
 pub(super) mod replacement;
 pub(super) mod replicas;
+mod samples;
 pub(super) mod strays;
 #[cfg(test)]
 mod tests;
@@ -244,11 +245,6 @@ impl Partitions {
     /// Whether [`Self::create_postponed`] has work.
     pub fn has_postponed(&self) -> bool {
         !self.postponed.lock().is_empty() || !self.overdue.is_empty()
-    }
-
-    /// Whether a new replica waits for a slow disk.
-    pub fn has_overdue_replica(&self) -> bool {
-        self.postponed.lock().values().any(|obstacle| *obstacle == Obstacle::SlowDisk)
     }
 
     fn is_starting(&self) -> bool {

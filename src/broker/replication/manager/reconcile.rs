@@ -171,20 +171,6 @@ impl Partitions {
         self.take_up(image, &configs, ids).await
     }
 
-    /// Whether the replica's log waits for a slow disk, and the other ISR members are a quorum.
-    pub fn is_overdue_beside_quorum(&self, image: &MetadataImage, id: TopicPartition) -> bool {
-        if self.obstacle(id) != Some(Obstacle::SlowDisk) {
-            return false;
-        }
-        let (Some(topic), Some(registered)) = (image.topic(id.topic), image.partition(id)) else {
-            return false;
-        };
-        let config = TopicConfigs::new(&self.config.node, image).topic(&topic.name);
-        let quorum =
-            registration(image, id, registered, &config).quorum(registered.adding_replicas.len());
-        self.shared.slow_policy.lock().threshold_ms.is_some() && registered.isr.len() > quorum
-    }
-
     fn apply_slow_policy(&self, image: &MetadataImage) {
         let node = &self.config.node;
         let own = image.config_map(&ConfigResource::broker(node.node_id));
@@ -562,7 +548,7 @@ impl NewReplica {
 }
 
 /// A partition's registration as its leader acts on it.
-fn registration(
+pub(super) fn registration(
     image: &MetadataImage,
     id: TopicPartition,
     registered: &ottla_metadata::Partition,

@@ -1,5 +1,7 @@
 //! Which replicas may join the ISR, and responses to AlterPartition.
 
+use ottla_metadata::{Epochs, ResignRequest, ResignResponse, Resignation, ResignationCause};
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -94,9 +96,39 @@ async fn an_answer_of_an_earlier_leadership_is_not_taken_for_one_of_this() {
         time::sleep(Duration::from_secs(5)).await;
     };
     tokio::select! {
-        () = partitions.ask_controller(&ask) => {}
+        () = partitions.ask_controller(&ask, &|request| panic!("{request:?}")) => {}
         () = partitions.keep_deadlines() => {}
         () = follow => {}
     }
     assert_eq!(*asked.lock(), [0, 1], "one question each, as none was refused of the second");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_resigns_with_its_epochs_and_redirects_clients_before_its_metadata_changes() {
+    let topic = TopicId(uuid::Uuid::from_u128(7));
+    let at = TopicPartition { topic, partition: PartitionIndex(0) };
+    let other = RegisterBrokerRecord { broker_id: 2, ..RegisterBrokerRecord::default() };
+    let mut grown = PartitionChangeRecord::new(at);
+    grown.replicas = Some([NODE, NodeId(2)].into_iter().collect());
+    grown.isr.clone_from(&grown.replicas);
+    grown.directories = Some([directory::UNASSIGNED; 2].into_iter().collect());
+    let image = image(topic, 1).apply(2, &Batch::new(vec![other.into(), grown.into()])).0;
+    let partitions = opened(&[SimDir::named("-a")], &image).await;
+    let led = partitions.sample_leaderships(&image);
+    assert_eq!((led.len(), led[0].is_leading, led[0].quorum), (1, true, 2));
+
+    let replica = partitions.lookup(at).unwrap();
+    replica.resign(ResignationCause::Disk, led[0].others.clone());
+    assert!(!replica.is_cut_off());
+    let sent = Mutex::new(Vec::new());
+    let resign = |request: ResignRequest| {
+        sent.lock().extend(request.resignations);
+        async { Some(ResignResponse { error_code: 0, error_codes: vec![0] }) }.boxed()
+    };
+    let sending = partitions.ask_controller(&|request| panic!("{request:?}"), &resign);
+    time::timeout(Duration::from_secs(1), sending).await.unwrap_err();
+    let epochs = Epochs::new(LeaderEpoch(0), PartitionEpoch(1));
+    let expected = Resignation::of_leader(at, ResignationCause::Disk, [NodeId(2)], epochs);
+    assert_eq!(*sent.lock(), [expected]);
+    assert!(replica.is_cut_off());
 }

@@ -65,6 +65,13 @@ pub struct NodeHealth {
     pub has_stalled_disk: bool,
 }
 
+impl NodeHealth {
+    /// The partitions in which the node reports a fault.
+    pub fn faulty_partitions(&self) -> BTreeSet<TopicPartition> {
+        self.faults.iter().map(|fault| fault.id()).collect()
+    }
+}
+
 /// Why a replica cannot be relied on, even if it is in the ISR. A later one overrides an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum Fault {
@@ -176,26 +183,20 @@ impl HealthChecks {
         failed.map(|(node, _)| *node).collect()
     }
 
-    /// For each of `nodes` that responds and is ready, the partitions in which it reports a fault.
-    /// `omits_stalled` also leaves out the nodes with a stalled disk.
-    pub async fn faulty_replicas(
+    /// The health of each of `nodes` that responds in time and has opened its logs.
+    pub async fn probe(
         &self,
         nodes: BTreeSet<NodeId>,
-        omits_stalled: bool,
         deadline: Instant,
-    ) -> BTreeMap<NodeId, BTreeSet<TopicPartition>> {
+    ) -> BTreeMap<NodeId, NodeHealth> {
         let probes: Vec<_> = nodes.iter().map(|node| self.probe_health(*node, deadline)).collect();
-        let (responses, mut faulty) = (join_all(probes).await, BTreeMap::new());
-        for (node, response) in nodes.into_iter().zip(responses) {
-            if let Some(Response::Health(health)) = response
-                && health.problem.is_none()
-                && !(omits_stalled && health.has_stalled_disk)
-            {
-                let faults = health.faults.into_iter().map(ReplicaFault::read);
-                faulty.insert(node, faults.map(|((id, _), _)| id).collect());
-            }
-        }
-        faulty
+        let responses = join_all(probes).await;
+        let reports =
+            nodes.into_iter().zip(responses).filter_map(|(node, response)| match response {
+                Some(Response::Health(health)) => Some((node, health)),
+                _ => None,
+            });
+        reports.collect()
     }
 
     /// Returns `None` unless a majority of the voters confirms the metadata.

@@ -116,6 +116,10 @@ impl Run {
     fn grant(&mut self) {
         let Some(asked) = self.leader.poll_alter_partition(self.now_ms) else { return };
         let isr: BTreeSet<_> = asked.isr.iter().map(|(node, _)| *node).collect();
+        assert_eq!(
+            asked.resignation,
+            (!isr.contains(&NodeId(1))).then_some(ResignationCause::Slow)
+        );
         self.requests.push((self.now_ms, isr.iter().map(|node| node.0).collect()));
         self.leader.handle_altered(asked.number, Ok(()), self.now_ms);
         if isr.contains(&NodeId(1)) {
@@ -271,8 +275,9 @@ fn a_hung_follower_leaves_soon_after_a_restarted_one_has_restored_the_quorum() {
 fn a_leader_is_cut_off_if_only_the_others_are_a_quorum() {
     let cases =
         [(3, 2, 1), (3, 2, 2), (3, 3, 2), (2, 1, 1), (4, 2, 1), (4, 2, 2), (5, 2, 2), (5, 2, 3)];
-    let is_cut =
-        |(replicas, min_isr, lost)| Run::new(replicas, min_isr).leader.is_cut_from_quorum(lost);
+    let is_cut = |(replicas, min_isr, lost)| {
+        Run::new(replicas, min_isr).leader.sample_links().is_cut_from_quorum(lost)
+    };
     assert_eq!(cases.map(is_cut), [false, true, false, false, false, true, false, true]);
 }
 
@@ -312,8 +317,23 @@ fn a_reassignment_neither_readmits_a_slow_replica_nor_removes_a_new_one() {
 #[test]
 fn a_rejected_resignation_leaves_the_leader_in_office() {
     let mut leader = Run::new(3, 2).leader;
-    leader.resign([2, 3].map(NodeId).into());
+    leader.resign(ResignationCause::Disk, [2, 3].map(NodeId).into());
     let asked = leader.poll_alter_partition(0).unwrap();
     leader.handle_altered(asked.number, Err(AlterError::Outdated), 0);
+    assert!(!leader.has_resigned());
+}
+
+#[test]
+fn the_request_that_fences_a_lost_resignation_is_an_isr_change() {
+    let mut leader = Run::new(3, 2).leader;
+    leader.resign(ResignationCause::CutOff, [NodeId(3)].into());
+    for (now_ms, error) in [(0, AlterError::Unanswered), (100, AlterError::IneligibleReplica)] {
+        let asked = leader.poll_alter_partition(now_ms).unwrap();
+        assert_eq!(asked.resignation, Some(ResignationCause::CutOff));
+        leader.handle_altered(asked.number, Err(error), now_ms);
+    }
+    let asked = leader.poll_alter_partition(200).unwrap();
+    assert_eq!((asked.resignation, asked.isr.len()), (None, 3));
+    leader.handle_altered(asked.number, Ok(()), 200);
     assert!(!leader.has_resigned());
 }
