@@ -72,6 +72,17 @@ pub(super) fn to_text(entries: &Entries) -> String {
     serde_json::json!(Vec::from_iter(groups)).to_string()
 }
 
+/// The reason of a table whose record the runtime has rejected. A registry's error can be so long that the
+/// limit on a reason would remove the remedy.
+pub(super) fn rejection_reason(cause: &str) -> String {
+    const MAX_CAUSE_CHARS: usize = 850;
+    let ellipsis = if cause.chars().count() > MAX_CAUSE_CHARS { "…" } else { "" };
+    format!(
+        "{cause:.MAX_CAUSE_CHARS$}{ellipsis}; correct the table or the config, or the subject's \
+         compatibility if the registry has rejected a schema"
+    )
+}
+
 impl Need {
     /// Starts the key of its problem.
     pub(super) const fn kind(&self) -> &'static str {
@@ -95,13 +106,13 @@ impl Need {
                 shell_word(table)
             ),
             None => "A snapshot will replace them".to_owned(),
-            Some(obstacle) if *obstacle == self.reason => format!(
-                "A snapshot replaces them once that is corrected. To start it without a delay, run: \
-                 ottla connect restart {}",
-                shell_word(connector)
-            ),
             Some(obstacle) => {
-                format!("A snapshot replaces them once this is corrected: {obstacle}")
+                let restart = format!("'ottla connect restart {}'", shell_word(connector));
+                let condition = match *obstacle == self.reason {
+                    true => "that is corrected".to_owned(),
+                    false => format!("this is corrected: {obstacle}"),
+                };
+                format!("A snapshot replaces them, after a pause or {restart}, once {condition}")
             }
         };
         format!("{}. {outlook}", self.describe(table))

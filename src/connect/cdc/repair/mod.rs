@@ -51,10 +51,6 @@ const PAUSE_PER_DURATION: i64 = 4;
 const QUIET_MS: i64 = 60_000;
 const MAX_PROBLEMS: usize = 20;
 const MAX_REASON_CHARS: usize = 1000;
-/// Leaves space for [`REJECTION_ADVICE`] in a reason.
-const MAX_CAUSE_CHARS: usize = 850;
-const REJECTION_ADVICE: &str = "correct the table or the config, or the subject's compatibility if the \
-    registry has rejected a schema";
 const RESYNC: &str = "a resync was requested";
 pub(super) const NO_KEY: &str =
     "the table has no key; add a primary key, or set message.key.columns";
@@ -351,7 +347,7 @@ impl Repairs {
     /// no repair can replace the records that the runtime has discarded since.
     pub(super) fn handle_rejections(&mut self) -> Result<Vec<Arc<str>>> {
         self.outputs.clone().accept_rejections(|topic, error| {
-            let reason = format!("{:.MAX_CAUSE_CHARS$}; {REJECTION_ADVICE}", error.to_string());
+            let reason = entry::rejection_reason(&error.to_string());
             for (table, writer) in self.writers.of(topic).ok_or_else(|| error.clone())? {
                 match writer {
                     Writer::Keyed => {

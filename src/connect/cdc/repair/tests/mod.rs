@@ -351,7 +351,8 @@ fn a_rejected_record_withholds_only_its_table_and_the_problem_names_the_remedy()
     let restarted = start(&settings(""), Some(&offset(&mut repairs)), 2);
     assert_eq!(TABLES.map(|table| restarted.drops(table, None)), [true, false]);
     let problem = &repairs.report.problems()["repair.d.a"];
-    for part in ["copies of d.a", "because incompatible", REJECTION_ADVICE, "connect restart shop"]
+    for part in
+        ["copies of d.a", "because incompatible", "rejected a schema.", "connect restart shop"]
     {
         assert!(problem.contains(part), "{problem}");
     }
