@@ -1,7 +1,9 @@
 //! What a batch of records changed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use ottla_core::{
     base::{NodeId, PartitionIndex, TopicId, TopicPartition},
@@ -11,7 +13,7 @@ use ottla_core::{
     },
 };
 
-use crate::{ConfigResource, MetadataImage, links::LinkChanges, users::CredentialKey};
+use crate::{ConfigResource, MetadataImage, links::LinkChanges, principals::users::CredentialKey};
 
 /// What changed between two images. Costs memory by what changed, not by the size of the images.
 #[derive(Debug, Clone)]

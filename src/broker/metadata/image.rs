@@ -11,7 +11,7 @@ use ottla_core::{
     security::{acl::AclSet, quota::Quotas, scram::ScramCredential},
 };
 
-use super::users::CredentialKey;
+use super::principals::users::CredentialKey;
 use crate::{
     DecidedRequest, Overrides, Pin, RequestId,
     records::{BrokerEndpoint, BrokerFeature, PartitionRecord, RegisterBrokerRecord},

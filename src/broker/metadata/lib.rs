@@ -20,7 +20,6 @@
 //!
 //! References: KIP-500, KIP-631, KIP-966, KIP-858.
 
-mod acls;
 mod apply;
 pub mod deletion;
 mod delta;
@@ -35,8 +34,8 @@ mod mirrors;
 mod overrides;
 pub(crate) mod owners;
 mod pins;
+mod principals;
 pub mod protection;
-mod quotas;
 pub mod records;
 mod recovery;
 pub mod remote;
@@ -50,11 +49,8 @@ pub mod security;
 pub mod services;
 mod store;
 mod stored;
-mod superusers;
-mod tokens;
 mod unclean;
 pub mod usage;
-mod users;
 
 pub use delta::MetadataDelta;
 pub(crate) use delta::TopicDelta;
@@ -70,6 +66,7 @@ pub use log_report::{LogReport, LogReports, ReportedEpoch, Takeover};
 pub use ottla_core::config::CLUSTER_LISTENER;
 pub use overrides::Overrides;
 pub use pins::Pin;
+pub use principals::tokens::DelegationTokens;
 pub use records::{Batch, DecodeError, Record};
 pub use remote::{Deletion, Purge, RemoteRequest};
 pub use replicas::MinIsr;
@@ -78,4 +75,3 @@ pub use resignation::{Epochs, ResignRequest, ResignResponse, Resignation, Resign
 pub use restore::RestoredTopic;
 pub use roles::RolesError;
 pub use store::{ImageLoader, LoadError, Write};
-pub use tokens::DelegationTokens;

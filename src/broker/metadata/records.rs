@@ -11,19 +11,19 @@ use ottla_core::base::{
 };
 use prost::Message;
 
-pub use super::acls::AccessControlEntryRecord;
 pub use super::links::records::LinkSettings;
 pub use super::links::records::{
     LastLinkIdRecord, LinkAclRecord, LinkRecord, MirrorPartitionsRecord, MirrorTopicRecord,
 };
 pub use super::owners::OwnerRecord;
-pub use super::quotas::ClientQuotaRecord;
+pub use super::principals::acls::AccessControlEntryRecord;
+pub use super::principals::quotas::ClientQuotaRecord;
+pub use super::principals::superusers::BootstrapSuperuserRecord;
+pub use super::principals::tokens::DelegationTokenRecord;
+pub use super::principals::users::UserScramCredentialRecord;
 pub(crate) use super::remote::RemoteRecord;
 pub(crate) use super::security::SecurityRecord;
 use super::stored::{BatchMessage, RecordMessage};
-pub use super::superusers::BootstrapSuperuserRecord;
-pub use super::tokens::DelegationTokenRecord;
-pub use super::users::UserScramCredentialRecord;
 use crate::features;
 
 /// A 128-bit identifier on disk.

@@ -192,7 +192,11 @@ impl MetadataImage {
             .chain(self.acls.iter().map(|acl| self.write_acl(acl)))
             .chain(self.scram_credentials.keys().map(|key| self.write_scram_credential(key)))
             .chain(self.delegation_tokens.keys().map(|id| self.write_delegation_token(id)))
-            .chain(self.bootstrap_superusers.iter().map(|name| super::superusers::write(name)))
+            .chain(
+                self.bootstrap_superusers
+                    .iter()
+                    .map(|name| super::principals::superusers::write(name)),
+            )
             .chain(self.topics.keys().map(|id| self.write_topic(*id)))
             .chain(self.topics.keys().map(|id| self.write_growth(*id)))
             .chain(partitions.map(|at| self.write_partition(at)))
@@ -337,7 +341,9 @@ impl MetadataDelta {
         writes.extend(self.acls.iter().map(|acl| after.write_acl(acl)));
         writes.extend(self.scram_credentials.iter().map(|key| after.write_scram_credential(key)));
         writes.extend(self.delegation_tokens.iter().map(|id| after.write_delegation_token(id)));
-        writes.extend(self.bootstrap_superusers.iter().map(|name| super::superusers::write(name)));
+        writes.extend(
+            self.bootstrap_superusers.iter().map(|name| super::principals::superusers::write(name)),
+        );
         for (id, topic) in &self.topics {
             if topic.created || topic.deleted {
                 writes.push(after.write_topic(*id));

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
+use crate::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
 
 /// Marks a name as bootstrapped.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -18,13 +18,13 @@ impl MetadataImage {
     }
 }
 
-pub(super) fn write(name: &str) -> Write {
+pub(crate) fn write(name: &str) -> Write {
     let record = BootstrapSuperuserRecord { name: name.to_owned() };
     ([&[store::BOOTSTRAP_SUPERUSER], name.as_bytes()].concat(), Some(encode_record(record.into())))
 }
 
 impl MetadataDelta {
-    pub(super) fn add_bootstrap_superuser(&mut self, record: &BootstrapSuperuserRecord) {
+    pub(crate) fn add_bootstrap_superuser(&mut self, record: &BootstrapSuperuserRecord) {
         let name: Arc<str> = record.name.as_str().into();
         self.after.bootstrap_superusers.insert(Arc::clone(&name));
         self.bootstrap_superusers.insert(name);

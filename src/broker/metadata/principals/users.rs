@@ -4,10 +4,10 @@ use std::{fmt, sync::Arc};
 
 use ottla_core::security::scram::{ScramCredential, ScramHash};
 
-use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
+use crate::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
 
 /// A user's name and a mechanism.
-pub(super) type CredentialKey = (Arc<str>, ScramHash);
+pub(crate) type CredentialKey = (Arc<str>, ScramHash);
 
 /// Sets or removes one credential of a user. `Debug` hides the keys.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -70,7 +70,7 @@ impl MetadataImage {
         users.filter(move |user| previous.replace(*user) != Some(*user))
     }
 
-    pub(super) fn write_scram_credential(&self, (user, hash): &CredentialKey) -> Write {
+    pub(crate) fn write_scram_credential(&self, (user, hash): &CredentialKey) -> Write {
         let key = [&[store::SCRAM_CREDENTIAL, *hash as u8], user.as_bytes()].concat();
         let record = |one| UserScramCredentialRecord::new(user, *hash, Some(one)).into();
         (key, self.scram_credential(user, *hash).map(|one| encode_record(record(one))))
@@ -78,7 +78,7 @@ impl MetadataImage {
 }
 
 impl MetadataDelta {
-    pub(super) fn change_scram_credential(&mut self, record: &UserScramCredentialRecord) {
+    pub(crate) fn change_scram_credential(&mut self, record: &UserScramCredentialRecord) {
         let UserScramCredentialRecord { name, salt, stored_key, server_key, iterations, .. } =
             record.clone();
         let hash = i8::try_from(record.mechanism).ok().and_then(ScramHash::from_code);

@@ -6,7 +6,7 @@ use ottla_core::security::{
 };
 use prost::Message as _;
 
-use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
+use crate::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
 
 /// Sets or removes one quota of an entity.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -62,17 +62,17 @@ impl MetadataImage {
         &self.quotas
     }
 
-    pub(super) fn write_quota(&self, entity: &Entity, kind: QuotaKind) -> Write {
+    pub(crate) fn write_quota(&self, entity: &Entity, kind: QuotaKind) -> Write {
         ClientQuotaRecord::new(entity, kind, self.quotas.get(entity, kind)).into_write()
     }
 
-    pub(super) fn write_storage_limit(&self, tenant: &str) -> Write {
+    pub(crate) fn write_storage_limit(&self, tenant: &str) -> Write {
         ClientQuotaRecord::storage_limit(tenant, self.quotas.storage_limit(tenant)).into_write()
     }
 }
 
 impl MetadataDelta {
-    pub(super) fn change_quota(&mut self, record: &ClientQuotaRecord) {
+    pub(crate) fn change_quota(&mut self, record: &ClientQuotaRecord) {
         let parts = record.entity.iter().map(|one| (&*one.entity_type, one.entity_name.as_deref()));
         let entity = Entity::from_parts(parts).expect("the controller writes only valid entities");
         if let Some(name) = tenant::name_of(&entity).filter(|_| record.key == tenant::STORAGE_LIMIT)

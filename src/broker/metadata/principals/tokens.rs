@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
+use crate::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
 
 /// Creates, replaces or removes a delegation token. Times are milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -72,7 +72,7 @@ impl MetadataImage {
         &self.delegation_tokens
     }
 
-    pub(super) fn write_delegation_token(&self, id: &str) -> Write {
+    pub(crate) fn write_delegation_token(&self, id: &str) -> Write {
         let token = self.delegation_tokens.get(id);
         let value = token.map(|token| encode_record(DelegationTokenRecord::clone(token).into()));
         ([&[store::DELEGATION_TOKEN], id.as_bytes()].concat(), value)
@@ -80,7 +80,7 @@ impl MetadataImage {
 }
 
 impl MetadataDelta {
-    pub(super) fn change_delegation_token(&mut self, record: &DelegationTokenRecord) {
+    pub(crate) fn change_delegation_token(&mut self, record: &DelegationTokenRecord) {
         let id: Arc<str> = record.token_id.as_str().into();
         if record.removed {
             self.after.delegation_tokens.remove(&id);
@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn the_record_of_level_7_keeps_its_bytes() {
-        let fixture = include_str!("../../../tests/release/fixtures/metadata-version-7-token.txt");
+        let fixture =
+            include_str!("../../../../tests/release/fixtures/metadata-version-7-token.txt");
         let bytes = fixture.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).unwrap());
         let expected = DelegationTokenRecord {
             token_id: "id".to_owned(),

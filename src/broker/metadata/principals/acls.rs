@@ -3,7 +3,7 @@
 use ottla_core::security::acl::{Acl, AclError, AclSet, WireAcl};
 use prost::Message as _;
 
-use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
+use crate::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
 
 /// Adds or removes an ACL. The numbers are Kafka's wire codes.
 // Differs from Kafka: an ACL has no id, because its fields identify it.
@@ -61,7 +61,7 @@ impl MetadataImage {
     }
 
     /// The key is the encoded record, which identifies the ACL.
-    pub(super) fn write_acl(&self, acl: &Acl) -> Write {
+    pub(crate) fn write_acl(&self, acl: &Acl) -> Write {
         let record = AccessControlEntryRecord::new(acl, false);
         let key = [&[store::ACL][..], &record.encode_to_vec()].concat();
         (key, self.acls.contains(acl).then(|| encode_record(record.into())))
@@ -69,7 +69,7 @@ impl MetadataImage {
 }
 
 impl MetadataDelta {
-    pub(super) fn change_acl(&mut self, record: &AccessControlEntryRecord) {
+    pub(crate) fn change_acl(&mut self, record: &AccessControlEntryRecord) {
         let acl = record.acl().expect("the controller writes only valid ACLs");
         if record.removed {
             self.after.acls.remove(&acl);
@@ -96,7 +96,8 @@ mod tests {
             operation: Operation::Read,
             ..Acl::membership("orders.", "Role:support".parse().unwrap())
         };
-        let fixture = include_str!("../../../tests/release/fixtures/metadata-version-6-acls.txt");
+        let fixture =
+            include_str!("../../../../tests/release/fixtures/metadata-version-6-acls.txt");
         assert_eq!(fixture.lines().count(), 2);
         for (line, acl) in fixture.lines().zip([member, masked]) {
             let bytes = line.split(' ').map(|byte| u8::from_str_radix(byte, 16).unwrap());
