@@ -223,7 +223,7 @@ mod tests {
                 Leniency::default(),
             ) {
                 Ok(millis) => {
-                    assert_eq!(civil_time(millis).unwrap().to_string(), expected, "{text}")
+                    assert_eq!(civil_time(millis).unwrap().to_string(), expected, "{text}");
                 }
                 Err(error) => assert!(error.message.contains(expected), "{text}: {error}"),
             }

@@ -106,7 +106,7 @@ impl LogDirectory {
             match log.try_lock_files(std::time::Duration::ZERO) {
                 // The log was closed, or the directory has logged its failure.
                 Some(_files) => {
-                    drop(log.check_open().and_then(|()| log.producer_charges.save_owners()))
+                    drop(log.check_open().and_then(|()| log.producer_charges.save_owners()));
                 }
                 None => self.disk.has_unsaved_owners.store(true, Ordering::Release),
             }

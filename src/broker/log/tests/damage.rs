@@ -120,7 +120,7 @@ impl Replica {
             match self.batch(at) {
                 Ok(batch) => assert_eq!(batch, peer.batch(at).unwrap()),
                 Err(error) => {
-                    assert!(log.segments().damage_at(Offset(at)).is_some(), "at {at}: {error}")
+                    assert!(log.segments().damage_at(Offset(at)).is_some(), "at {at}: {error}");
                 }
             }
         }

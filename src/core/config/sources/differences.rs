@@ -22,7 +22,7 @@ pub(super) fn apply(draft: &mut Draft) {
         match unprefixed(&key) {
             JAAS if draft.is_from_kafka(&origin) => close_plain(draft, &key, &origin),
             MAPPING_RULES if draft.settings[&key].trim().is_empty() => {
-                check_no_rules(draft, &key, &origin)
+                check_no_rules(draft, &key, &origin);
             }
             _ => {}
         }
