@@ -106,6 +106,9 @@ impl<'a> Row<'a> {
         let number = |name| source.value.field(Some(source.schema), name)?.1.as_i64();
         match self.is_from_mysql() {
             true => source.text("gtid").map(|gtid| locks::key(&[gtid])).or_else(|| number("pos")),
+            // A snapshot's ID is one that the server has yet to assign, so the next transaction may
+            // have it too. Its complement is negative, and equals no real one.
+            false if self.text("op") == Some("r") => number("txId").map(|id| !id),
             false => number("txId"),
         }
     }

@@ -174,6 +174,14 @@ async fn changes_may_precede_the_snapshot_of_their_parents() {
     assert!(resolved.contains(&ottla_connect_api::loss_id(r#"unchecked "c""#)));
 }
 
+#[test]
+fn a_snapshot_is_no_part_of_the_transaction_that_gets_its_id() {
+    let [first, last, streamed] = [("r", 1), ("r", 2), ("d", 3)]
+        .map(|(op, id)| crate::sink::change::transaction(&change(7, "t", op, id, &[])).unwrap());
+    assert_eq!(first, last);
+    assert_ne!(last, streamed);
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn suspended_constraints_still_reject_invalid_rows() {
