@@ -242,7 +242,8 @@ impl Task {
                 format!("a repair waits until you remove its obstacle: {failure}")
             }
             Some(table) => format!(
-                "{failure}. To copy the table again, if its capture has ottla.exact.copy=true, {}",
+                "{failure}. To copy the table again, if it has its own topic and its capture has \
+                 ottla.exact.copy=true, {}",
                 source::resync(&table)
             ),
             None => failure,
