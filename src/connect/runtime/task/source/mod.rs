@@ -239,8 +239,8 @@ async fn convert(
                 }
                 let topic = Arc::clone(&record.topic);
                 if let Some(marker) = record.marker() {
-                    let routed = router.route(&run, &mut pipeline, topic, marker).await?;
-                    records.extend(routed.map(Item::Marker));
+                    let routed = router.handle_marker(&run, &mut pipeline, topic, marker).await?;
+                    records.extend(routed.into_iter().map(Item::Marker));
                     continue;
                 }
                 if repairs::is_truncate(&record) {
@@ -250,6 +250,7 @@ async fn convert(
                 match outgoing.and_then(|it| it.map(|it| check(it, max_record_bytes)).transpose()) {
                     Ok(Some(outgoing)) => {
                         bytes += outgoing.record.size_bytes() + size_of::<Outgoing>();
+                        records.extend(router.take_begin(&topic).map(Item::Marker));
                         records.push(Item::Record(outgoing));
                     }
                     Ok(None) => {}
@@ -258,6 +259,7 @@ async fn convert(
                         if let Err(error) =
                             pipeline.tolerate(failure, &record, Some(SKIPPED_RECORD))
                         {
+                            drop(router.take_begin(&topic));
                             Box::pin(rejections.reject(&run, &mut pipeline, topic, error)).await?;
                         }
                     }

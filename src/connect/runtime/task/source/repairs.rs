@@ -4,6 +4,9 @@
 //! An `End` goes to exactly the partitions that have its `Begin`. A repair without markers is an
 //! ordinary snapshot, and leaves a problem until a later one has them. A truncate in any other topic
 //! gets a header, so that its readers do not delete the rows of other tables.
+//!
+//! A `Begin` is written only with its topic's next record or its `End`. An attempt that fails at its
+//! first row, as each does while the registry rejects a schema, therefore makes no reader wait.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,10 +36,36 @@ pub(super) struct RoutedMarker {
 pub(super) struct MarkerRouter {
     /// The route of each unfinished repair, by the source's topic.
     open: BTreeMap<Arc<str>, Route>,
+    /// Each `Begin` that no record has followed yet, by the source's topic.
+    unwritten: BTreeMap<Arc<str>, RoutedMarker>,
 }
 
 impl MarkerRouter {
-    pub(super) async fn route(
+    /// Returns the markers to write now.
+    pub(super) async fn handle_marker(
+        &mut self,
+        run: &Run,
+        pipeline: &mut Pipeline,
+        topic: Arc<str>,
+        marker: Marker,
+    ) -> Result<Vec<RoutedMarker>> {
+        let begin = self.take_begin(&topic);
+        let Some(routed) = self.route(run, pipeline, Arc::clone(&topic), marker).await? else {
+            return Ok(Vec::new());
+        };
+        if routed.marker.phase == Phase::Begin {
+            self.unwritten.insert(topic, routed);
+            return Ok(Vec::new());
+        }
+        Ok(begin.into_iter().chain([routed]).collect())
+    }
+
+    /// The marker that must precede the topic's next record.
+    pub(super) fn take_begin(&mut self, topic: &str) -> Option<RoutedMarker> {
+        self.unwritten.remove(topic)
+    }
+
+    async fn route(
         &mut self,
         run: &Run,
         pipeline: &mut Pipeline,

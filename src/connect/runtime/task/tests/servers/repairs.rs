@@ -41,6 +41,15 @@ async fn a_source_routes_markers_past_its_filters_to_every_partition() {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
+async fn an_attempt_that_ends_before_its_first_row_writes_no_marker() {
+    let it = Fixture::source("", "begin:1 begin:2 a end:2 begin:3");
+    let _task = it.start_stored();
+    it.until(|state| state.acknowledged == 5).await;
+    assert_eq!(it.contents("").await, "Begin:1 End:1 a");
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_repair_that_could_delete_the_wrong_rows_has_no_markers() {
     let by_row = format!(
         "transforms=r transforms.r.predicate=c predicates=c predicates.c.type=Contains \
@@ -94,9 +103,9 @@ async fn a_repair_with_markers_resolves_the_problem_of_one_without() {
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn a_source_restarts_if_its_topic_grows_during_a_repair() {
-    let it = Fixture::source("", "begin:1");
+    let it = Fixture::source("", "begin:1 a");
     let _task = it.start(0);
-    it.until(|state| state.acknowledged == 1).await;
+    it.until(|state| state.acknowledged == 2).await;
     it.client.create_partitions(&it.name, 2).await.unwrap();
     while topic_log::exists(&it.client, &it.name).await.unwrap()
         && it.client.view().topic(&it.name).unwrap().partitions.len() < 2
