@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use ottla_connect_api::{Error, Result, SourceOffset};
+use ottla_connect_api::{Error, Report, Result, SourceOffset};
 use ottla_core::base::shell_word;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,9 @@ pub(super) struct Need {
     pub is_held: bool,
     /// Whether the topic receives no changes.
     pub is_withheld: bool,
+    /// Whether a row was bad, or a snapshot has started. A drop of the table is then a loss. Other
+    /// withheld tables, such as a new one without a key, may have no copies.
+    pub is_interrupted: bool,
     /// On PostgreSQL, the table that a held one has replaced. Its unread changes still pass.
     pub former_oid: Option<u32>,
     /// What prevents the repair, or has ended its last attempt.
@@ -83,6 +86,24 @@ pub(super) fn rejection_reason(cause: &str) -> String {
     )
 }
 
+/// Reports a table that is gone before its repair. Its copies were complete until `since_ms`, if known.
+pub(super) fn report_drop(report: &Report, table: &str, since_ms: Option<i64>) {
+    let changes = match since_ms {
+        Some(since_ms) => format!("changes since {}", time(since_ms)),
+        None => "last changes".to_owned(),
+    };
+    let message = format!(
+        "the copies of {table} may lack its {changes}. Nothing can deliver those, because the table \
+         was dropped or renamed before a repair was complete. Drop the copies unless you need their \
+         older rows"
+    );
+    report.set_past_problem(&format!("gap.{table}"), message);
+}
+
+fn time(ms: i64) -> Timestamp {
+    Timestamp::from_second(ms / 1000).unwrap_or_default()
+}
+
 impl Need {
     /// Starts the key of its problem.
     pub(super) const fn kind(&self) -> &'static str {
@@ -90,11 +111,20 @@ impl Need {
     }
 
     /// What is wrong, since when, and why.
-    pub(super) fn describe(&self, table: &str) -> String {
-        let since = Timestamp::from_second(self.since_ms / 1000).unwrap_or_default();
+    fn describe(&self, table: &str) -> String {
+        let since = time(self.since_ms);
         let effect =
             if self.is_withheld { "have received no changes" } else { "may have been wrong" };
         format!("the copies of {table} {effect} since {since}, because {}", self.reason)
+    }
+
+    /// Makes the need a lasting problem.
+    pub(super) fn report_loss(&self, report: &Report, table: &str, obstacle: &str) {
+        let message = format!(
+            "{}. Compare or rebuild them. No snapshot replaces them, because {obstacle}",
+            self.describe(table)
+        );
+        report.set_past_problem(&format!("gap.{table}"), message);
     }
 
     pub(super) fn problem(&self, connector: &str, table: &str) -> String {

@@ -12,6 +12,7 @@
 
 mod entry;
 mod offset;
+mod size;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -25,7 +26,6 @@ use std::{
 
 use ottla_connect_api::{
     CHANGED_OFFSETS, Error, Marker, OutputTopics, Phase, Record, Report, Result, SourceOffset,
-    Value,
 };
 use ottla_core::base::Backoff;
 
@@ -52,6 +52,8 @@ const QUIET_MS: i64 = 60_000;
 const MAX_PROBLEMS: usize = 20;
 const MAX_REASON_CHARS: usize = 1000;
 const RESYNC: &str = "a resync was requested";
+const NOT_EXACT: &str = "the capture is no longer exact. A sink that awaits the end of a repair \
+    withholds later changes too, until you set ottla.exact.copy=true again and resync the table";
 pub(super) const NO_KEY: &str =
     "the table has no key; add a primary key, or set message.key.columns";
 /// A stored format, because it identifies a table that does not own its topic.
@@ -155,7 +157,7 @@ impl Repairs {
             };
             entry.need.take_if(|need| is_withdrawn(need) || !settings.lists(table));
             if let Some(need) = entry.need.take_if(|_| !is_enabled) {
-                report_loss(&self.report, table, &need, "the capture is no longer exact");
+                need.report_loss(&self.report, table, NOT_EXACT);
             }
             // A start follows a review or a change of the config, which may have removed the obstacle.
             if entry.need.as_mut().and_then(|need| need.obstacle.take()).is_some() {
@@ -332,6 +334,7 @@ impl Repairs {
         let need = self.need(table, &reason);
         (need.is_withheld, need.former_oid, need.obstacle) = (true, None, Some(reason));
         need.is_transient = false;
+        need.is_interrupted |= matches!(error, Error::Data(_));
         need.awaits_commit |= !is_known;
         Ok(())
     }
@@ -348,14 +351,19 @@ impl Repairs {
     pub(super) fn handle_rejections(&mut self) -> Result<Vec<Arc<str>>> {
         self.outputs.clone().accept_rejections(|topic, error| {
             let reason = entry::rejection_reason(&error.to_string());
-            for (table, writer) in self.writers.of(topic).ok_or_else(|| error.clone())? {
+            let writers = self.writers.of(topic).ok_or_else(|| error.clone())?;
+            let has_successor = writers.values().any(|writer| *writer == Writer::Keyed);
+            for (table, writer) in writers {
                 match writer {
                     Writer::Keyed => {
                         self.undo_completion(&table);
                         self.handle_failure(&table, Error::data(&reason))?;
                     }
-                    // The drop would have closed the table's need.
-                    Writer::Dropped if self.covers(&table) => {}
+                    Writer::Dropped if self.covers(&table) => {
+                        if !has_successor {
+                            entry::report_drop(&self.report, &table, None);
+                        }
+                    }
                     Writer::Dropped | Writer::Keyless => return Err(error),
                 }
             }
@@ -403,6 +411,10 @@ impl Repairs {
         self.attempt.take_if(|it| it.table == table);
         let need = self.entries.get_mut(table).and_then(|entry| entry.need.take());
         self.is_changed |= need.is_some();
+        if let Some(need) = need.as_ref().filter(|need| need.is_interrupted) {
+            self.handle_loss(table);
+            entry::report_drop(&self.report, table, Some(need.since_ms));
+        }
         need.is_some_and(|need| need.is_held)
     }
 
@@ -472,7 +484,7 @@ impl Repairs {
         self.obstruct(table, obstacle);
         let Some(entry) = self.entries.get_mut(table) else { return };
         if let Some(need) = entry.need.take_if(|need| !need.is_withheld) {
-            report_loss(&self.report, table, &need, obstacle);
+            need.report_loss(&self.report, table, obstacle);
             (entry.ended_id, self.is_changed) = (None, true);
         }
     }
@@ -512,7 +524,8 @@ impl Repairs {
             attempt.stage = Stage::Started;
             let table = attempt.table.clone();
             tracing::info!(table, id = attempt.id, "repairing a table's copies");
-            self.need(&table, RESYNC).is_withheld = true;
+            let need = self.need(&table, RESYNC);
+            (need.is_withheld, need.is_interrupted) = (true, true);
         }
     }
 
@@ -537,9 +550,7 @@ impl Repairs {
     /// Keeps a record of the table in repair until its snapshot has ended.
     pub(super) fn spool(&mut self, record: Record) {
         if let Some(attempt) = &mut self.attempt {
-            let headers = record.headers.iter().map(|header| &header.data.value);
-            let values = [&record.key.value, &record.value.value].into_iter().chain(headers);
-            attempt.spool_bytes += size_of::<Record>() + values.map(value_bytes).sum::<usize>();
+            attempt.spool_bytes += size::record_bytes(&record);
             attempt.spool.push_back(record);
         }
     }
@@ -674,23 +685,4 @@ fn needs(entries: &Entries) -> impl Iterator<Item = (&String, &Need)> {
 
 fn limited(text: &impl Display) -> String {
     text.to_string().chars().take(MAX_REASON_CHARS).collect()
-}
-
-fn report_loss(report: &Report, table: &str, need: &Need, obstacle: &str) {
-    let message = format!(
-        "{}. Compare or rebuild them. No snapshot replaces them, because {obstacle}",
-        need.describe(table)
-    );
-    report.set_past_problem(&format!("gap.{table}"), message);
-}
-
-fn value_bytes(value: &Value) -> usize {
-    size_of::<Value>()
-        + match value {
-            Value::String(text) => text.len(),
-            Value::Bytes(bytes) => bytes.len(),
-            Value::Array(values) | Value::Struct(values) => values.iter().map(value_bytes).sum(),
-            Value::Map(pairs) => pairs.iter().map(|(k, v)| value_bytes(k) + value_bytes(v)).sum(),
-            _ => 0,
-        }
 }

@@ -1,6 +1,6 @@
 //! The repairs in a seeded simulation of a database, a task that crashes, and a sink.
 
-use ottla_connect_api::{Data, LossChanges, Losses, RawConfig, Schema, Type};
+use ottla_connect_api::{Data, LossChanges, Losses, RawConfig, Schema, Type, Value};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::json;
 
@@ -380,13 +380,30 @@ fn a_rejected_record_that_no_repair_can_replace_fails_the_task() {
 }
 
 #[test]
-fn a_rejection_that_arrives_after_the_drop_of_its_table_leaves_no_need() {
+fn a_rejection_that_arrives_after_the_drop_of_its_table_is_a_loss_and_leaves_no_need() {
     let mut repairs = start(&settings(""), None, 1);
     repairs.handle_record("d.a", &"t".into(), true);
     repairs.handle_drop("d.a");
-    assert!(reject(&mut repairs, "t").is_ok() && problems(&mut repairs).is_empty());
+    assert!(reject(&mut repairs, "t").is_ok() && problems(&mut repairs) == ["gap.d.a"]);
     repairs.handle_record("d.a", &"t".into(), true);
     assert!(reject(&mut repairs, "t").is_ok() && repairs.drops("d.a", None));
+}
+
+#[test]
+fn a_drop_is_a_loss_only_after_a_bad_row_or_inside_a_snapshot() {
+    let mut repairs = start(&settings(""), None, 1);
+    repairs.handle_failure("d.keyless", Error::fatal(NO_KEY)).unwrap();
+    repairs.handle_failure("d.bad", Error::data("bad")).unwrap();
+    assert!(repairs.handle_gap("d.due", "gap") && repairs.handle_gap("d.started", "gap"));
+    assert!(repairs.open("d.started", "t"));
+    repairs.start();
+    let mut repairs = start(&settings(""), Some(&offset(&mut repairs)), 5000);
+    for table in ["d.keyless", "d.bad", "d.due", "d.started"] {
+        repairs.handle_drop(table);
+    }
+    assert_eq!(problems(&mut repairs), ["gap.d.bad", "gap.d.started"]);
+    let problem = &repairs.report.problems()["gap.d.bad"];
+    assert!(problem.contains("1970-01-01T00:00:00Z") && !problem.contains("resync"), "{problem}");
 }
 
 #[test]
