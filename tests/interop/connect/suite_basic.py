@@ -248,6 +248,51 @@ def a_first_snapshot_continues_without_a_rejected_table() -> None:
         source.await_copy(replica, "t", "id")
 
 
+def an_abandoned_repair_leaves_only_problems_that_can_be_dismissed() -> None:
+    """a table is dropped or renamed after its repair has failed at its first row or a later one"""
+    source, replica = Database(), Database("replica")
+    source.sql("""CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY, v text);
+                  INSERT INTO t VALUES (1), (2); INSERT INTO u VALUES (1, 'old')""")
+    limited = {"ottla.exact.copy": "true", "producer.override.max.request.size": "100000"}
+    limited["table.exclude.list"] = "public.w"
+    staging = "SELECT count(*) FROM pg_tables WHERE tablename LIKE 'ottla_sink_progress_%'"
+
+    def trace(name: str) -> str:
+        return WORKER.await_state(name)["tasks"][0].get("trace") or ""
+
+    def attempts(name: str, table: str) -> int:
+        offsets = [it["offset"] for it in WORKER.ok("GET", f"/connectors/{name}/offsets")["offsets"]]
+        groups = [group for offset in offsets for group in json.loads(offset.get("ottla_repairs", "[]"))]
+        return sum(entry["attempts"] for entry, tables in groups if table in tables)
+
+    def losses(name: str) -> list[str]:
+        return [it["message"] for it in WORKER.ok("GET", f"/connectors/{name}/problems")["problems"]]
+
+    with (
+        WORKER.connector("capture", source.cdc_config(AVRO | limited)) as capture,
+        WORKER.connector("copy", replica.replica_config(source, ["t", "u"]) | AVRO) as copy,
+    ):
+        source.await_copy(replica, "t", "id")
+        source.await_copy(replica, "u", "id")
+        source.sql(INCOMPATIBLE_MIGRATION)
+        source.sql("INSERT INTO u VALUES (2, repeat('x', 200000))")
+        wait_for("the staged row of u", lambda: replica.sql(staging) == [(1,)])
+        wait_for("a second attempt to repair t", lambda: attempts(capture, "public.t") > 1)
+        source.sql("DROP TABLE t; ALTER TABLE u RENAME TO w")
+
+        wait_for("the capture's losses", lambda: len(losses(capture)) == 2)
+        for table, loss in zip(("t", "u"), sorted(losses(capture)), strict=True):
+            expect_true(f"copies of public.{table} may lack its changes since" in loss, loss)
+        [stalled] = wait_for("the sink's problem", lambda: losses(copy))
+        expect_true("the copy of public.u" in stalled and "public.t" not in trace(copy), trace(copy))
+        for name in (capture, copy):
+            ottla("connect", "problems", name, "--dismiss", "all", "--url", f"http://{WORKER.id}")
+            wait_for(f"no problem of {name}", lambda n=name: not trace(n))
+        expect(replica.sql(staging), [(0,)], "the staging tables")
+        expect(replica.sql("SELECT * FROM u"), [(1, "old")], "the copy of u")
+        expect(replica.sql("SELECT * FROM t ORDER BY 1"), [(1,), (2,)], "the copy of t")
+
+
 def a_rejection_without_a_repair_fails_the_task() -> None:
     """a capture fails at a rejected schema if no repair can replace the table, and at a registry's wrong URL"""
     exact = AVRO | {"ottla.exact.copy": "true"}
@@ -604,6 +649,7 @@ CHECKS = [
     registry_converters_are_readable,
     a_rejected_schema_stops_only_its_table,
     a_first_snapshot_continues_without_a_rejected_table,
+    an_abandoned_repair_leaves_only_problems_that_can_be_dismissed,
     a_rejection_without_a_repair_fails_the_task,
     bad_records_fail_or_go_to_dead_letters,
     a_loss_needs_its_mode,

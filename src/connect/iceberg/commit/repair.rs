@@ -93,10 +93,15 @@ impl Repair {
         self.id > earlier.id || self.id == earlier.id && has_begins
     }
 
+    /// Whether it is in progress, and has not staged the partition's `End`.
+    pub(crate) fn awaits(&self, partition: i32) -> bool {
+        let is_open = |staging: &Staging| !staging.ended.contains(&partition);
+        partition < self.partitions && self.staging.as_ref().is_some_and(is_open)
+    }
+
     /// Whether it only awaits its publication.
     pub(crate) fn is_complete(&self) -> bool {
-        let ended = self.staging.as_ref().map(|staging| &staging.ended);
-        ended.is_some_and(|ended| (0..self.partitions).all(|it| ended.contains(&it)))
+        self.is_active() && !(0..self.partitions).any(|partition| self.awaits(partition))
     }
 
     /// Whether another engine has removed the staging branch or its schema.

@@ -264,6 +264,13 @@ impl TableWriter {
         self.reset_offsets(Some(BTreeMap::new())).await
     }
 
+    /// Like [`Self::abandon_repair`], but each partition continues after the rows that `repair` has staged.
+    pub(crate) async fn skip_repair(&self, repair: &Repair) -> Result<()> {
+        let staged = repair.staged_offsets().into_iter();
+        self.reset_offsets(Some(staged.map(|(source, it)| (source, Some(it.offset))).collect()))
+            .await
+    }
+
     /// Like [`Self::claim`], but first moves each offset back to where its log was rewritten.
     pub(crate) async fn resume(
         &self,

@@ -158,11 +158,13 @@ impl Destination {
         self.repair_id().is_some()
     }
 
-    /// Whether a repair's end awaits a commit.
+    /// Whether a repair's end, or the last rows of a stalled one, await a commit.
     pub(super) fn has_repair_work(&self) -> bool {
-        self.mirror
-            .as_ref()
-            .is_some_and(|it| it.repair.state.has_ends() || it.repair.state.complete().is_some())
+        self.mirror.as_ref().is_some_and(|Mirror { repair, .. }| {
+            repair.state.has_ends()
+                || repair.state.complete().is_some()
+                || self.pending_rows > 0 && repair.is_stalled()
+        })
     }
 
     /// Passes a repair's marker, after which `next` is the position.

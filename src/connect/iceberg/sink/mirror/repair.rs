@@ -1,6 +1,12 @@
 //! A mirror's repair as its users see it: the problems that it shows, raises and resolves.
+//!
+//! No marker announces that a capture has abandoned a repair, so a user can discard one whose records
+//! have stopped. A dismissal applies only to the repair that it showed, and only until that continues.
 
-use ottla_connect_api::{History, Marker, Phase, Position, Report, Result};
+use std::{collections::BTreeMap, time::Duration};
+
+use ottla_connect_api::{Error, History, Marker, Phase, Position, Report, Result};
+use tokio::time::Instant;
 
 use super::{
     NEW_COLUMN, OPERATION, Place, RECORD_KEY, REPLAYED, SEVERAL_TOPICS, TOMBSTONE, UNAVAILABLE,
@@ -15,6 +21,7 @@ use crate::{
 
 /// Starts the key of the problem about a repair that did not replace its table.
 const NO_REPAIR: &str = "repair";
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Withdraws the lasting problems of a table whose rows are all replaced. `columns` are those that it
 /// has ever had. With `is_ordered`, its topic has not grown since.
@@ -35,25 +42,91 @@ pub(in crate::sink) struct Repair {
     pub(in crate::sink) state: Repairs,
     writer: TableWriter,
     report: Report,
+    /// The argument of the last [`check_stall`](Self::check_stall).
+    handled: BTreeMap<i32, Option<i64>>,
+    /// When the repair last made progress in this task, or was reported as stalled.
+    idle_since: Instant,
 }
 
 impl Repair {
     pub(super) fn new(writer: TableWriter, report: Report) -> Self {
-        Self { state: Repairs::new(writer.clone()), writer, report }
+        let (handled, idle_since) = (BTreeMap::new(), Instant::now());
+        Self { state: Repairs::new(writer.clone()), writer, report, handled, idle_since }
     }
 
     fn progress_key(&self) -> String {
         format!("repair of {}", self.writer.table().name())
     }
 
+    fn stall_key(&self) -> String {
+        format!("stalled repair of {}", self.writer.table().name())
+    }
+
+    /// Whether a repair is in progress, and its records have stopped.
+    pub(in crate::sink) fn is_stalled(&self) -> bool {
+        self.state.active_id().is_some() && self.idle_since.elapsed() >= STALL_TIMEOUT
+    }
+
+    /// Raises or withdraws the problem of a stalled repair, and discards the repair after a dismissal.
+    /// `handled` has the task's partitions of `topic`, each with the offset after its last record.
+    pub(in crate::sink) async fn check_stall(
+        &mut self,
+        topic: &str,
+        handled: BTreeMap<i32, Option<i64>>,
+        has_pending_rows: bool,
+        settings: &Settings,
+    ) -> Result<()> {
+        let Some(repair) = self.state.latest().filter(|it| it.is_active()) else { return Ok(()) };
+        let (key, id, report) = (self.stall_key(), repair.id.to_string(), &self.report);
+        let is_dismissed = report.is_accepted(&key, &id);
+        let is_awaited = handled.keys().any(|partition| repair.awaits(*partition));
+        let has_record = handled
+            .iter()
+            .any(|(partition, next)| *next > self.handled.get(partition).copied().flatten());
+        self.handled = handled;
+        if has_record {
+            self.idle_since = Instant::now();
+            if is_dismissed || report.is_stopped_at(&key) {
+                report.resolve_past_problem(&key);
+            }
+            return Ok(());
+        }
+        // Only staged rows are skipped. The next run would write any others to the table itself.
+        if has_pending_rows {
+            return Ok(());
+        }
+        if is_dismissed {
+            self.writer.skip_repair(repair).await?;
+            report.resolve_past_problem(&key);
+            return Err(Error::retriable("a repair was discarded, so the task restarts after it"));
+        }
+        if is_awaited && self.is_stalled() && !report.is_stopped_at(&key) {
+            // Another task may withdraw the problem, and then stall too.
+            self.idle_since = Instant::now();
+            let message = format!(
+                "table '{}' keeps its old rows, because a repair has stopped before its end in topic \
+                 '{topic}'. If the capture has a problem with the source table, correct it. If the \
+                 capture has finished the repair, run: {}. If the source table was dropped, renamed or \
+                 removed from the capture, no repair follows, and accepting that discards the staged rows",
+                self.writer.table().name(),
+                settings.resync_command(topic)
+            );
+            // Only this table waits, so the task continues.
+            drop(report.stop_at_gaps(&key, &[id], message));
+        }
+        Ok(())
+    }
+
     /// Adopts the repair that the writer has last seen. Returns its number of partitions if it is new.
     pub(super) fn follow(&mut self) -> Result<Option<i32>> {
-        let was_active = self.state.active_id().is_some();
+        let before = self.state.active_id();
         let is_new = self.state.follow()?;
-        if was_active && self.state.active_id().is_none() {
+        if before.is_some() && self.state.active_id() != before {
             self.report.clear_problem(&self.progress_key());
+            self.report.resolve_past_problem(&self.stall_key());
         }
         let Some(repair) = self.state.latest().filter(|_| is_new) else { return Ok(None) };
+        self.idle_since = Instant::now();
         let message = format!(
             "table '{}' is being replaced with a new snapshot, and readers see its earlier rows \
              until that is complete",

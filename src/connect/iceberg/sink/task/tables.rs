@@ -23,7 +23,7 @@ use crate::{
         dropped::DroppedTables,
         envelope::Input,
         markers::WaitingMarkers,
-        mirror,
+        mirror::{self, Mirror},
         settings::Settings,
     },
 };
@@ -299,14 +299,22 @@ impl Tables {
         self.repairing()
     }
 
-    /// Learns what other tasks have done in the repair of a topic's table.
+    /// Learns what other tasks have done in the repair of a topic's table, and whether it has stalled.
     pub(super) async fn poll(&mut self, topic: &str, owned: &OwnedPartitions) -> Result<()> {
         let Some(name) = self.settings.own_table(topic) else { return Ok(()) };
         let polled = match self.open.get_mut(&name) {
             Some(table) => {
                 let refreshed = table.refresh(&self.settings).await;
                 self.has_ended_repair |= !table.is_repairing();
-                refreshed
+                let own = owned.iter().filter(|(partition, _)| *partition.topic == *topic);
+                let handled = own.map(|(it, owned)| (it.partition, owned.handled)).collect();
+                match (refreshed, &mut table.mirror) {
+                    (Ok(()), Some(Mirror { repair, .. })) => {
+                        let has_pending_rows = table.pending_rows > 0;
+                        repair.check_stall(topic, handled, has_pending_rows, &self.settings).await
+                    }
+                    (refreshed, _) => refreshed,
+                }
             }
             None => self.load(&name, Some(topic), None, owned).await.map(drop),
         };

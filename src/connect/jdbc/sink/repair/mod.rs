@@ -2,7 +2,7 @@
 //!
 //! The `state` of each source table's repair is a note in the progress table. It routes records to the
 //! copy or to a `stage`. The task that reads the last `End` runs `publish`, which may `reshape` the copy
-//! before the `merge`.
+//! before the `merge`. After a `stall`, a user can discard the repair.
 //!
 //! Invariants: a task changes a repair's state or its staging table only while it holds that repair's
 //! lock. A marker takes effect before its offset is committed, so a crash or a failure repeats it. A
@@ -12,6 +12,7 @@ mod merge;
 mod publish;
 mod reshape;
 mod stage;
+mod stall;
 mod state;
 
 use std::{
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     publish::Publisher,
+    stall::StallTimer,
     state::{Effect, Repair},
 };
 pub(super) use self::{stage::Stage, state::Route};
@@ -43,7 +45,7 @@ use super::{
 };
 use crate::{
     DEFAULT_PROGRESS_TABLE,
-    connection::within,
+    connection::{not_data, within},
     session::{Fault, Session},
 };
 
@@ -133,11 +135,17 @@ impl Scratch {
     }
 }
 
+struct Known {
+    stored: Stored,
+    /// `None` once the task has seen that the repair is over.
+    timer: Option<StallTimer>,
+}
+
 /// The repairs of the assigned topics, as this task last read them.
 #[derive(Default)]
 pub(super) struct Repairs {
     /// By the consumed topic and the source table.
-    by_topic: BTreeMap<Arc<str>, BTreeMap<String, Stored>>,
+    by_topic: BTreeMap<Arc<str>, BTreeMap<String, Known>>,
     assigned: BTreeSet<Partition>,
 }
 
@@ -149,9 +157,10 @@ impl Repairs {
         let source = Source::of(record);
         // A renamed table leaves the repair of its former name, which may be unfinished.
         let latest = (of_topic.values())
-            .filter(|stored| source::belongs_to(source.as_ref(), &stored.source))
-            .max_by_key(|stored| stored.repair.last_begin(partition.partition));
-        let Some(stored) = latest else { return (Route::Copy, "") };
+            .filter(|known| source::belongs_to(source.as_ref(), &known.stored.source))
+            .max_by_key(|known| known.stored.repair.last_begin(partition.partition));
+        let Some(Known { stored, timer }) = latest else { return (Route::Copy, "") };
+        timer.iter().for_each(StallTimer::handle_record);
         let route = stored.repair.route(partition.partition, *offset);
         let table = |topic| options.table_for(topic, source.as_ref()).ok();
         if route != Route::Copy
@@ -173,7 +182,7 @@ impl Repairs {
             self.assigned.insert(partition.clone());
             // The topic may have been created again.
             for stale in self.by_topic.remove(&partition.topic).unwrap_or_default().values() {
-                problems.report.clear_problem(&stale.problem("repairing"));
+                problems.report.clear_problem(&stale.stored.problem("repairing"));
             }
         }
         for note in progress.topic_notes(client, NOTE_PREFIX).await?.iter().filter(|it| it.is_own) {
@@ -201,30 +210,42 @@ impl Repairs {
         self.assigned.retain(|partition| !partitions.contains(partition));
     }
 
-    /// Shows the repairs in progress, and learns of those that another task has published.
+    /// Shows the repairs in progress, learns of those that another task has ended, and discards those
+    /// that a user has given up.
     pub(super) async fn report(&mut self, to: &Destination) -> Result<()> {
-        for stored in self.by_topic.values_mut().flat_map(BTreeMap::values_mut) {
-            let withholds = |stored: &Stored| {
-                let mut own = self.assigned.iter().filter(|it| *it.topic == stored.topic);
-                own.any(|partition| stored.repair.withholds(partition.partition))
+        let report = &to.problems.report;
+        for Known { stored, timer } in self.by_topic.values_mut().flat_map(BTreeMap::values_mut) {
+            let Some(running) = timer else { continue };
+            let own = self.assigned.iter().filter(|it| *it.topic == stored.topic);
+            let own = Vec::from_iter(own.map(|it| it.partition));
+            let is_awaited = |stored: &Stored| own.iter().any(|it| stored.repair.awaits(*it));
+            let is_open = |stored: &Stored| {
+                is_awaited(stored) || own.iter().any(|it| stored.repair.withholds(*it))
             };
-            if withholds(stored) {
+            if is_open(stored) {
                 stored.reload(&to.client, &to.progress).await?;
             }
-            let (key, report) = (stored.problem("repairing"), &to.problems.report);
-            if !withholds(stored) {
-                report.clear_problem(&key);
+            if is_open(stored) && running.check(stored, is_awaited(stored), report) {
+                discard(stored, to).await?;
+            }
+            let key = stored.problem("repairing");
+            if is_open(stored) {
+                let message = format!(
+                    "the copy of {} keeps its old rows until the sink has read a repair's snapshot \
+                     from {} more partitions of '{}'",
+                    stored.source,
+                    stored.repair.awaited().count(),
+                    stored.topic,
+                );
+                report.set_problem(&key, message);
                 continue;
             }
-            let message = format!(
-                "the copy of {} keeps its old rows until the sink has read a repair's snapshot from \
-                 {} more partitions of '{}'. If the sink has no lag and the capture has finished, {}",
-                stored.source,
-                stored.repair.awaited().count(),
-                stored.topic,
-                source::resync(&stored.source)
-            );
-            report.set_problem(&key, message);
+            report.clear_problem(&key);
+            *timer = None;
+            // Otherwise the repair continues with the topic's next owner.
+            if !own.is_empty() {
+                report.resolve_past_problem(&stall::problem_key(stored));
+            }
         }
         Ok(())
     }
@@ -250,7 +271,7 @@ impl Repairs {
         unlock(stored.key(&to.progress), &to.client, result)
             .await
             .map_err(|error| error.context(&context))?;
-        self.remember(stored);
+        self.remember(stored).handle_record();
         Ok(())
     }
 
@@ -263,7 +284,7 @@ impl Repairs {
         records: &[SinkRecord],
         tolerates_errors: bool,
     ) -> Result<Option<Failures>> {
-        let mut stored = self.by_topic[&records[0].origin.partition.topic][source].clone();
+        let mut stored = self.by_topic[&records[0].origin.partition.topic][source].stored.clone();
         lock(&mut stored, to).await?;
         let is_staged = |SinkRecord { origin, .. }: &SinkRecord| {
             stored.repair.route(origin.partition.partition, origin.offset) == Route::Staging
@@ -273,13 +294,16 @@ impl Repairs {
             false => Ok(None),
         };
         let failures = unlock(stored.key(&to.progress), &to.client, result).await?;
-        self.remember(stored);
+        self.remember(stored).handle_record();
         Ok(failures)
     }
 
-    fn remember(&mut self, stored: Stored) {
+    /// Returns the repair's new timer.
+    fn remember(&mut self, stored: Stored) -> &StallTimer {
         let of_topic = self.by_topic.entry(stored.topic.as_str().into()).or_default();
-        of_topic.insert(stored.source.clone(), stored);
+        let known =
+            of_topic.entry(stored.source.clone()).insert_entry(Known { stored, timer: None });
+        known.into_mut().timer.insert(StallTimer::new())
     }
 }
 
@@ -325,6 +349,30 @@ async fn forget(
     stored.reload(client, progress).await?;
     own.iter().for_each(|partition| stored.repair.forget(partition.partition));
     unlock(key, client, stored.store(client, progress).await).await
+}
+
+/// Forgets an unfinished repair and its staged rows, unless another task has ended or superseded it.
+/// Later records go to the copy, and an `End` among them is reported as [missed](Effect::Missed).
+async fn discard(stored: &mut Stored, to: &Destination) -> Result<()> {
+    let Destination { client, progress, options, .. } = to;
+    let dismissed = stored.repair.clone();
+    lock(stored, to).await?;
+    let discarded = async {
+        if stored.repair != dismissed {
+            return Ok(());
+        }
+        // After a crash in between, the dismissal still applies, so no staging table remains.
+        match Scratch::new(stored, progress, options)?.drop_tables(client).await {
+            Err(error @ Error::Retriable(_)) => return Err(error),
+            Err(error) => tracing::warn!(%error, "a staging table may remain"),
+            Ok(()) => {}
+        }
+        tracing::info!(table = stored.source, id = dismissed.id, "discarding a repair");
+        (stored.staged_for, stored.repair) = (None, Repair::default());
+        stored.store(client, progress).await
+    };
+    let result = discarded.await.map_err(not_data);
+    unlock(stored.key(progress), client, result).await
 }
 
 /// Takes the repair's lock, and reads its current state.

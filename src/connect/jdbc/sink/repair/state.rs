@@ -53,7 +53,7 @@ struct Cursor {
 /// The latest repair of one source table. A stored format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Repair {
-    id: i64,
+    pub(super) id: i64,
     pub(super) partitions: i32,
     is_published: bool,
     /// Whether it was published without a row, and so without the table's present key and types.
@@ -87,6 +87,11 @@ impl Repair {
             let cursor = self.cursors.get(partition);
             cursor.is_none_or(|cursor| cursor.id != self.id || cursor.step == Step::Begun)
         })
+    }
+
+    /// Whether the latest repair cannot be published before `partition` delivers more of it.
+    pub(super) fn awaits(&self, partition: i32) -> bool {
+        !self.is_published && self.awaited().any(|awaited| awaited == partition)
     }
 
     /// The offset of the partition's last `Begin`, and the history that was stored with it.

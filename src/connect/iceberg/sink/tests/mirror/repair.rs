@@ -272,3 +272,39 @@ async fn an_idle_task_keeps_the_groups_offsets_before_an_abandoned_repair() {
     assert!(matches!(run.task.put(Vec::new(), false).await, Err(Error::Retriable(_))));
     assert_eq!(it.run(OWN).await.next, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_user_can_discard_a_repair_only_while_it_has_stalled() {
+    async fn wait(run: &mut Run, seconds: u64) {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        run.put([]).await;
+        run.task.pre_commit(&[(partition(), run.next)].into()).await.unwrap();
+    }
+    let it = Fixture::new();
+    let stall_and_dismiss = async |run: &mut Run| {
+        wait(run, 3).await;
+        assert_eq!(it.store_problems(&run.task), [""; 0]);
+        wait(run, 30).await;
+        wait(run, 3).await;
+        assert!(it.store_problems(&run.task)[0].contains("has stopped before its end"));
+        it.dismiss_problems();
+        it.store_problems(&run.task);
+    };
+    let mut run = it.run(OWN).await;
+    run.commit([event("c", 1, "")]).await;
+    run.put([begin(1, 1), event("r", 2, "")]).await;
+    stall_and_dismiss(&mut run).await;
+
+    // A further record voids the dismissal.
+    run.put([event("r", 3, "")]).await;
+    stall_and_dismiss(&mut run).await;
+    tokio::time::advance(Duration::from_secs(3)).await;
+    assert!(matches!(run.task.put(Vec::new(), false).await, Err(Error::Retriable(_))));
+
+    let mut run = it.resume(OWN, 1).await;
+    assert_eq!((run.next, it.live().await, run.problems()), (4, vec!["1".into()], vec![]));
+    assert_eq!(Vec::from_iter(it.table("db.t").await.metadata.refs.keys()), [MAIN]);
+    assert_eq!(run.commit([event("c", 4, ""), end(1, 1)]).await, 6);
+    assert_eq!(it.live().await, ["1", "4"]);
+    assert_eq!(run.problems(), ["repair.db.t"]);
+}

@@ -151,6 +151,55 @@ async fn the_copy_changes_at_the_last_end_and_keeps_what_a_user_has_added() {
     }
 }
 
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_user_can_discard_a_repair_only_while_it_has_stalled() {
+    async fn stall(owner: &mut Owner) {
+        owner.put([]).await;
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(30)).await;
+        tokio::time::resume();
+        owner.put([]).await;
+        assert_contains(owner.problems(), "has stopped before its end");
+    }
+    for db in databases("").await {
+        let (mut first, mut second) = (Owner::new(&db, 0).await, Owner::new(&db, 1).await);
+        first.put([upsert(0, "old"), marker(1, Begin, 2), upsert(0, "staged")]).await;
+        second.put([marker(1, Begin, 2), marker(1, End, 2)]).await;
+        assert!(!first.problems().contains("resync"), "{}", first.problems());
+
+        // A further record voids the dismissal.
+        stall(&mut first).await;
+        first.task.report.dismiss_all();
+        first.put([upsert(2, "staged")]).await;
+        first.task.report.follow(&first.task.report);
+        first.put([]).await;
+        assert_eq!(scratch_tables(&db).await.len(), 1);
+
+        let next = first.next;
+        drop(first);
+        let mut first = Owner::with_keys(&db, "", 0, next).await;
+        stall(&mut first).await;
+        first.task.report.dismiss_all();
+        first.put([]).await;
+        second.put([]).await;
+        assert_eq!(first.problems() + &second.problems(), "");
+        assert_eq!(scratch_tables(&db).await, [""; 0]);
+        assert_eq!(db.sql(ROWS).await, ["0|old"]);
+
+        first.put([upsert(4, "later"), marker(1, End, 2)]).await;
+        assert_eq!(db.sql(ROWS).await, ["0|old", "4|later"]);
+        assert_contains(first.problems(), "read only a part of the repair");
+
+        // The next repair closes the problems of a stalled one.
+        first.put([marker(2, Begin, 2)]).await;
+        stall(&mut first).await;
+        second.put([marker(3, Begin, 2), marker(3, End, 2)]).await;
+        first.put([marker(3, Begin, 2), upsert(6, "new"), marker(3, End, 2)]).await;
+        assert_eq!((db.sql(ROWS).await, first.problems()), (vec!["6|new".into()], String::new()));
+    }
+}
+
 /// Returns the records of two partitions, and the source's final rows.
 fn generate(random: &mut SmallRng) -> ([Vec<Record>; 2], Vec<String>) {
     let (mut logs, mut rows) = ([Vec::new(), Vec::new()], BTreeMap::new());
