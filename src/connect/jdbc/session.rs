@@ -58,6 +58,8 @@ pub(super) enum Cause {
     ForeignKey,
     /// An `ON DELETE` action would reach rows that must stay. The sink finds this, not the server.
     DeleteAction,
+    /// A later event shows that an action has reached such rows. The sink finds this too.
+    WrongAction,
     /// A unique or exclusion constraint.
     Conflict,
     Unsupported,

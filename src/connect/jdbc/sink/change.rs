@@ -294,6 +294,19 @@ pub(super) fn awaits_snapshot(record: &Record) -> bool {
         || snapshot_mark(record).is_some_and(|mark| !["false", "incremental"].contains(&mark))
 }
 
+/// Whether the record is a snapshot's row that can arrive inside a source transaction, as a repair's does.
+pub(super) fn is_interleaved_row(record: &Record) -> bool {
+    postgres_op(record) == Some("r") && snapshot_mark(record) != Some("incremental")
+}
+
+/// Whether the record belongs to `transaction`. `None` if it does not show whether that has ended.
+pub(super) fn continues(record: &Record, transaction: Option<i64>) -> Option<bool> {
+    let is_message =
+        Row::new(record.value.schema.as_deref(), &record.value.value).is_some_and(Row::is_message);
+    let is_neutral = record.value.value.is_null() || is_message || is_interleaved_row(record);
+    (!is_neutral).then(|| self::transaction(record) == transaction)
+}
+
 /// Whether the record creates a row under a new key, and that row was gone again when the capture
 /// read its unchanged values. A later record then deletes or moves it.
 pub(super) fn is_gone_from_source(record: &Record) -> bool {

@@ -4,7 +4,7 @@ use ottla_connect_api::{Result, SinkRecord};
 
 use super::{
     findings::Inspector,
-    foreign_keys::integrity::Permission,
+    foreign_keys::{integrity::Permission, uncommitted::Uncommitted},
     options::Options,
     problems::Problems,
     progress::Progress,
@@ -26,6 +26,7 @@ pub(super) struct Destination {
     pub(super) writers: Noted,
     pub(super) inspector: Inspector,
     pub(super) permission: Permission,
+    pub(super) uncommitted: Uncommitted,
 }
 
 impl Destination {
@@ -47,12 +48,19 @@ impl Destination {
             writers: &mut self.writers,
             inspector: &mut self.inspector,
             permission: &mut self.permission,
+            uncommitted: &mut self.uncommitted,
             stage,
             records,
             tolerates_errors,
+            may_continue: may_wait,
             may_wait,
             state: State::default(),
         };
         writer.run().await
+    }
+
+    /// See [`Uncommitted::commit`].
+    pub(super) async fn commit(&mut self) -> Result<()> {
+        self.uncommitted.commit(&self.client, &self.options).await
     }
 }

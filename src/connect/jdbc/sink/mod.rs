@@ -4,7 +4,7 @@
 //! `widening` finds the columns that are too narrow, and `targets` the tables that were dropped.
 //! A `witness` row shows those that have lost their rows. `freeze` keeps a table readable while a type changes.
 //! A `batch` groups rows into `statement`s as far as the tables' dependencies allow. The `writer`
-//! runs them in one transaction with the `progress`, while the `task` holds `locks`. Its
+//! runs them in one `transaction` with the `progress`, while the `task` holds `locks`. Its
 //! `findings` become counts and `problems`. `foreign_keys` handles rows that depend on each other.
 //! A `repair` replaces the rows of one `source` table, unless its copy has other `writers`. A topic whose
 //! table fails is `paused`. `mysql` has the catalog queries, statements and values that differ from PostgreSQL's.
@@ -32,6 +32,7 @@ mod targets;
 mod task;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod values;
 mod widening;
 mod witness;

@@ -32,8 +32,14 @@ impl Paused {
     pub(super) fn ignore(&mut self, records: &mut Vec<SinkRecord>) {
         let is_paused = |it: &mut SinkRecord| self.topics.contains(&it.origin.partition.topic);
         for SinkRecord { origin, .. } in records.extract_if(.., is_paused) {
-            let first = self.ignored.entry(origin.partition).or_insert(origin.offset);
-            *first = origin.offset.min(*first);
+            rewind(&mut self.ignored, origin.partition, origin.offset);
+        }
+    }
+
+    /// Treats the records from `starts` as ignored, because their rows were rolled back.
+    pub(super) fn rewind(&mut self, starts: &SinkOffsets) {
+        for (partition, offset) in starts {
+            rewind(&mut self.ignored, partition.clone(), *offset);
         }
     }
 
@@ -49,4 +55,9 @@ impl Paused {
         self.ignored.retain(|partition, _| !partitions.contains(partition));
         self.topics.retain(|topic| partitions.iter().all(|partition| partition.topic != *topic));
     }
+}
+
+fn rewind(offsets: &mut SinkOffsets, partition: Partition, offset: i64) {
+    let first = offsets.entry(partition).or_insert(offset);
+    *first = offset.min(*first);
 }

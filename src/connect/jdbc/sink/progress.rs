@@ -189,6 +189,11 @@ impl Progress {
         Ok(())
     }
 
+    /// Follows a batch that leaves its transaction open, which a failed `CREATE TABLE` would abort.
+    pub(super) fn postpone_creation(&mut self) {
+        self.retry_at = Instant::now() + RETRY_INTERVAL;
+    }
+
     /// Like [`Self::prepare`], but fails if the table is unusable.
     pub(super) async fn require(&mut self, client: &Session, options: &Options) -> Result<()> {
         self.retry_at = Instant::now();

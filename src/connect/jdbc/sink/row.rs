@@ -6,7 +6,7 @@ use ottla_connect_api::{Error, Lossy, Result, Value, headers::SEND_UNCHANGED};
 
 use super::{
     change::{Cell, Change},
-    foreign_keys::{dependencies::Order, moves::Partner},
+    foreign_keys::dependencies::Order,
     mysql,
     options::{Operation, Options},
     table::{Column, Generation, Table},
@@ -44,7 +44,6 @@ pub(super) struct Row {
     pub(super) first_record: usize,
     /// The source's transaction.
     pub(super) transaction: Option<i64>,
-    pub(super) partner: Partner,
     pub(super) table: Arc<Table>,
     pub(super) shape: Shape,
     /// One for each of the shape's columns: PostgreSQL's text, or MySQL's literal.
@@ -155,17 +154,8 @@ impl Row {
             key_len,
             unchanged,
         };
-        let (transaction, partner) = (change.transaction, Partner::None);
-        Ok(Self {
-            record,
-            first_record: record,
-            transaction,
-            partner,
-            table,
-            shape,
-            values,
-            is_lossy,
-        })
+        let transaction = change.transaction;
+        Ok(Self { record, first_record: record, transaction, table, shape, values, is_lossy })
     }
 
     pub(super) fn bytes(&self) -> usize {

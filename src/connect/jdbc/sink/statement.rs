@@ -3,18 +3,18 @@
 use std::{iter, ops::Range};
 
 use futures::{FutureExt as _, future::Either};
-use ottla_connect_api::Error;
 use ottla_connect_database::postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
     batch::Group,
+    foreign_keys::actions::{self, Effects, Probe},
     mysql,
     options::Operation,
     row::{Row, Shape},
     table::{Column, Generation, Table},
 };
-use crate::session::{Cause, Dialect, Fault, Session};
+use crate::session::{Dialect, Fault, Session};
 
 /// What a statement's row count means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,10 +33,7 @@ pub(super) enum Count {
     KeptIdentity,
     /// The rows whose key equals a record's only by the column's collation.
     Collated,
-    /// The rows that are about to move, and that others refer to with an `ON DELETE` action.
-    Referenced,
-    /// The same for a delete that causes those actions, although its source transaction may continue.
-    Cascaded,
+    Probe(Probe),
 }
 
 pub(super) struct Statement<'a> {
@@ -46,48 +43,53 @@ pub(super) struct Statement<'a> {
     pub(super) count: Count,
 }
 
-impl Statement<'_> {
-    /// Fails if the next statements must not take effect. Their own errors would hide the cause.
-    pub(super) fn check(&self, count: u64) -> Result<u64, Fault> {
-        if self.count == Count::Referenced && count > 0 {
-            let message = "deleting the row would remove or change the rows that refer to it, by an \
-                           ON DELETE action";
-            return Err(Fault { error: Error::data(message), cause: Cause::DeleteAction });
+/// The query of a probe for the one row in `rows`.
+pub(super) fn probe<'a>(rows: &'a [&'a Row], probe: Probe, dialect: Dialect) -> Statement<'a> {
+    let row @ Row { table, shape, .. } = rows[0];
+    let (sql, found) = (Sql { table, shape }, &table.dependencies);
+    let compare = |at: usize, operator: &str| {
+        let value = match dialect {
+            Dialect::Postgres => sql.value(at),
+            Dialect::MySql => mysql::statement::literal(row, at).to_owned(),
+        };
+        format!("t.{} {operator} {value}", sql.column(at).sql)
+    };
+    let equal = |at: Range<usize>| Vec::from_iter(at.map(|at| compare(at, "="))).join(" AND ");
+    let new = equal(0..shape.key_len);
+    let old = match shape.operation {
+        Operation::ChangeKey => equal(sql.own().end..shape.columns.len()),
+        _ => new.clone(),
+    };
+    let condition = match probe {
+        Probe::Forbidden | Probe::Cascades { .. } => {
+            format!("{old} AND ({})", found.referrers.join(" OR "))
         }
-        Ok(count)
-    }
+        Probe::Propagates => {
+            let is_same = dialect.choose("IS NOT DISTINCT FROM", "<=>");
+            let same = Vec::from_iter(actions::propagated(row).map(|at| compare(at, is_same)));
+            let is_referenced = found.key_referrers.join(" OR ");
+            format!("{old} AND NOT ({}) AND ({is_referenced})", same.join(" AND "))
+        }
+        Probe::Finds(_) => format!("{old} OR {new}"),
+        Probe::FollowsParent => "false".to_owned(),
+    };
+    let values = match dialect {
+        Dialect::Postgres => format!(", {}", sql.rows()),
+        Dialect::MySql => String::new(),
+    };
+    let sql = format!("SELECT 1 FROM {} t{values} WHERE {condition}", table.target());
+    Statement { sql, rows, count: Count::Probe(probe) }
 }
 
-/// Finds the row of a possible [move](super::foreign_keys::moves) if its `ON DELETE` actions would reach
-/// other rows. Such a row has a group of its own.
-pub(super) fn find_referenced<'a>(
+/// The statements of a group, in order. If a key change `is_echo` of an action and its new key has a
+/// row, it leaves the old key alone.
+pub(super) fn plan<'a>(
     group: &'a Group<'a>,
-    count: Count,
-    dialect: Dialect,
-) -> Statement<'a> {
-    let row @ Row { table, shape, .. } = group.rows[0];
-    let (sql, is_referenced) = (Sql { table, shape }, table.dependencies.referrers.join(" OR "));
-    let key = match shape.operation {
-        Operation::ChangeKey => sql.has_old_key(),
-        _ => sql.has_key(),
-    };
-    let sql = match dialect {
-        Dialect::MySql => mysql::statement::select_deleted(row, &is_referenced),
-        Dialect::Postgres => {
-            format!(
-                "SELECT FROM {} t, {} WHERE {key} AND ({is_referenced})",
-                table.target(),
-                sql.rows()
-            )
-        }
-    };
-    Statement { sql, rows: &group.rows, count }
-}
-
-/// The statements of a group, in order.
-pub(super) fn plan<'a>(group: &'a Group<'a>, session: &Session) -> Vec<Statement<'a>> {
+    is_echo: bool,
+    session: &Session,
+) -> Vec<Statement<'a>> {
     if let Session::MySql(session) = session {
-        return mysql::statement::plan(group, session);
+        return mysql::statement::plan(group, is_echo, session);
     }
     let Some(first @ Row { table, shape, .. }) = group.rows.first() else { return Vec::new() };
     let sql = Sql { table, shape };
@@ -111,11 +113,15 @@ pub(super) fn plan<'a>(group: &'a Group<'a>, session: &Session) -> Vec<Statement
         // Either key may have a row, or both, as after a replay.
         Operation::ChangeKey => {
             let (old, new) = (sql.has_old_key(), sql.has_key());
-            let only_old = format!("{old} AND NOT ({new})");
-            let delete = Some(sql.delete(&format!("{only_old} AND {}", sql.exists())));
+            let only_old = match is_echo {
+                true => format!("{old} AND NOT {}", sql.exists()),
+                false => format!("{old} AND NOT ({new})"),
+            };
+            let delete =
+                (!is_echo).then(|| sql.delete(&format!("{only_old} AND {}", sql.exists())));
             let steps = match first.has_fixed_key() {
                 true => vec![delete, sql.update(&new), Some(sql.reinsert(&only_old))],
-                false => vec![delete, sql.update(&format!("({old} OR {new})"))],
+                false => vec![delete, sql.update(&format!("({only_old} OR {new})"))],
             };
             let steps = steps.into_iter().map(|sql| Some((sql?, Count::Unused)));
             steps.chain([Some(sql.after_update())]).collect()
@@ -136,10 +142,13 @@ pub(super) fn plan<'a>(group: &'a Group<'a>, session: &Session) -> Vec<Statement
 pub(super) async fn execute(
     session: &Session,
     statements: &[Statement<'_>],
+    effects: &mut Effects,
 ) -> Result<Vec<u64>, (usize, Fault)> {
     let client = match session {
         Session::Postgres(client) => client,
-        Session::MySql(session) => return mysql::statement::execute(session, statements).await,
+        Session::MySql(session) => {
+            return mysql::statement::execute(session, statements, effects).await;
+        }
     };
     // All are sent before a response is awaited, so that ordered rows do not cost a round trip each.
     let mut responses = Vec::with_capacity(statements.len());
@@ -154,7 +163,7 @@ pub(super) async fn execute(
     let mut counts = Vec::with_capacity(statements.len());
     for (index, response) in responses.into_iter().enumerate() {
         let result = response.await.map_err(Fault::from);
-        let checked = result.and_then(|count| statements[index].check(count));
+        let checked = result.and_then(|count| effects.check(&statements[index], count));
         counts.push(checked.map_err(|fault| (index, fault))?);
     }
     Ok(counts)

@@ -313,6 +313,16 @@ impl Queries {
 }
 
 impl Table {
+    /// Identifies it together with its partitions.
+    pub(super) fn root(&self) -> i64 {
+        self.dependencies.root.unwrap_or(self.id)
+    }
+
+    /// Whether it has a foreign key to `parent`.
+    pub(super) fn refers_to(&self, parent: &Self) -> bool {
+        parent.dependencies.referring_tables.iter().any(|id| [self.id, self.root()].contains(id))
+    }
+
     /// The columns that an insert can set, other than those at `indexes`.
     pub(super) fn columns_besides(&self, indexes: &[usize]) -> impl Iterator<Item = &Column> {
         let others =

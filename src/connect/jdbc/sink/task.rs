@@ -1,4 +1,5 @@
-//! The sink's task. `put` returns after its records are committed, except for a few `held` ones.
+//! The sink's task. `put` returns after its records are committed, except for those of a source
+//! transaction that may continue.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use super::{
     Flavor,
     destination::Destination,
     findings::Inspector,
-    foreign_keys::{held::Held, integrity::Permission},
+    foreign_keys::{held::Held, integrity::Permission, uncommitted::Uncommitted},
     locks,
     options::{Operation, Options},
     paused::Paused,
@@ -68,6 +69,7 @@ pub(super) async fn start(
         writers: Noted::default(),
         inspector: Inspector::default(),
         permission: Permission::default(),
+        uncommitted: Uncommitted::default(),
         client,
         options,
     };
@@ -133,7 +135,11 @@ impl Task {
             };
             records.drain(..next + index);
             next = 0;
-            rejected.extend(self.halt(&records[0], error, tolerates_errors)?);
+            let starts = self.roll_back().await?;
+            // The runtime would resume at a rejected record, after the rows that were rolled back.
+            let error = if starts.is_empty() { error } else { not_data(error) };
+            rejected.extend(self.halt(&records[0], error.clone(), tolerates_errors)?);
+            self.pause_all(&starts, &error);
             if self.destination.options.shares_table() {
                 // The task fails, so the other topics stop too.
                 records.iter().for_each(|rest| self.paused.add(&rest.origin.partition.topic, None));
@@ -141,8 +147,41 @@ impl Task {
             self.paused.ignore(&mut records);
         }
         self.paused.ignore(&mut incomplete);
+        if next == records.len()
+            && incomplete.is_empty()
+            && self.destination.uncommitted.is_overdue()
+        {
+            self.commit().await?;
+        }
         self.held.set(records.drain(next..).chain(incomplete).collect());
         Ok(rejected)
+    }
+
+    /// Commits the open transaction, or else pauses its topics.
+    async fn commit(&mut self) -> Result<()> {
+        match self.destination.commit().await {
+            Err(error @ (Error::Data(_) | Error::Fatal(_))) => {
+                let starts = self.roll_back().await?;
+                self.pause_all(&starts, &error);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Rolls back the open transaction, and returns its first offsets. Their topics must pause.
+    async fn roll_back(&mut self) -> Result<SinkOffsets> {
+        let starts = self.destination.uncommitted.roll_back(&self.destination.client).await?;
+        self.paused.rewind(&starts);
+        Ok(starts)
+    }
+
+    fn pause_all(&mut self, starts: &SinkOffsets, error: &Error) {
+        for (partition, offset) in starts {
+            let message =
+                format!("cannot store the transaction at offset {offset} of {partition}: {error}");
+            self.paused.add(&partition.topic, Some(Error::fatal(message)));
+        }
     }
 
     /// Handles a marker, or writes the records up to the next one that has another route.
@@ -161,8 +200,11 @@ impl Task {
             }
         };
         if let Some(marker) = records[0].record.marker() {
-            let result = repairs.handle_marker(destination, &marker, &records[0]).await;
-            return written(1, result.map(|()| Failures::new()));
+            let handle = async {
+                destination.commit().await?;
+                repairs.handle_marker(destination, &marker, &records[0]).await
+            };
+            return written(1, handle.await.map(|()| Failures::new()));
         }
         let (route, source) = repairs.route(&records[0], &destination.options);
         let is_alike = |other: &&SinkRecord| {
@@ -181,6 +223,9 @@ impl Task {
                 Ok(Written { failures, count: end, is_incomplete: end < count })
             }
             Route::Staging => {
+                if let Err(error) = destination.commit().await {
+                    return written(0, Err(error));
+                }
                 match repairs.stage(destination, &source, first, tolerates_errors).await.transpose()
                 {
                     Some(result) => written(count, result),
@@ -263,6 +308,7 @@ impl SinkTask for Task {
         partitions: &'a [(Partition, Option<i64>)],
     ) -> BoxFuture<'a, Result<SinkOffsets>> {
         Box::pin(async move {
+            self.commit().await?;
             let Destination { client, options, progress, .. } = &mut self.destination;
             let mut keys = Vec::new();
             for (partition, _) in partitions {
@@ -291,16 +337,18 @@ impl SinkTask for Task {
         tolerates_errors: bool,
     ) -> BoxFuture<'_, Result<Vec<Rejected>>> {
         Box::pin(async move {
-            let Destination { client, options, progress, .. } = &mut self.destination;
+            let Destination { client, options, progress, uncommitted, .. } = &mut self.destination;
             if client.is_closed() {
                 let database = &options.database;
                 return Err(Error::retriable(format!("the connection to {database} was lost")));
             }
-            if records.is_empty() {
+            if records.is_empty() && !uncommitted.is_open() {
                 within(CATALOG_TIMEOUT, progress.clean(client)).await?;
             }
             let rejected = self.write(records, tolerates_errors).await?;
-            within(CATALOG_TIMEOUT, self.repairs.report(&self.destination)).await?;
+            if !self.destination.uncommitted.is_open() {
+                within(CATALOG_TIMEOUT, self.repairs.report(&self.destination)).await?;
+            }
             Ok(rejected)
         })
     }
@@ -319,7 +367,8 @@ impl SinkTask for Task {
         consumed: &'a SinkOffsets,
     ) -> BoxFuture<'a, Result<SinkOffsets>> {
         self.has_uncommitted_inserts = false;
-        Box::pin(async { Ok(self.paused.durable(self.held.durable(consumed.clone()))) })
+        let written = self.destination.uncommitted.durable(self.held.durable(consumed.clone()));
+        Box::pin(async { Ok(self.paused.durable(written)) })
     }
 
     fn committed(&mut self, offsets: &SinkOffsets) {
@@ -328,8 +377,16 @@ impl SinkTask for Task {
 
     fn close<'a>(&'a mut self, partitions: &'a [Partition]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let Destination { client, progress, writers, targets, permission, .. } =
+            let Destination { client, progress, writers, targets, permission, uncommitted, .. } =
                 &mut self.destination;
+            let is_closed = |partition| partitions.contains(partition);
+            if uncommitted.starts().keys().all(is_closed) {
+                uncommitted.roll_back(client).await?;
+            } else if uncommitted.starts().keys().any(is_closed) {
+                uncommitted.discard(client).await?;
+                let message = "the task has lost some partitions of an open source transaction";
+                return Err(Error::retriable(message));
+            }
             within(CATALOG_TIMEOUT, progress.clean(client)).await?;
             progress.close(partitions);
             writers.close(partitions);

@@ -1,40 +1,35 @@
-//! Converts the records of one `put` to rows, and writes them in transactions.
-//!
-//! Invariant: a transaction commits only if its tables still have the description that its rows
-//! were formatted and ordered for. Its locks keep that description valid until the commit.
+//! Converts the records of one `put` to rows, and divides them into [transactions](super::transaction).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use ottla_connect_api::{Error, Origin, Result, SinkOffsets, SinkRecord};
+use ottla_connect_api::{Error, Result, SinkRecord};
 
 use super::{
-    batch,
     change::{self, Change},
-    counts::{check_existing, check_identities},
     evolution,
-    findings::{Findings, Inspector},
+    findings::Inspector,
     foreign_keys::{
+        actions,
         dependencies::Order,
         held,
         integrity::{self, Permission},
-        late_inserts,
-        moves::{self, Partner},
+        reorder,
+        uncommitted::Uncommitted,
     },
     options::{Operation, Options},
     problems::Problems,
     progress::Progress,
     repair::Stage,
     row::Row,
-    source::Source,
-    statement::{self, Count, Statement},
     table::{Catalog, Table, TableName},
     targets::Targets,
+    transaction::{Abort, Checks, Rest},
     widening,
     writers::Noted,
 };
 use crate::{
-    connection::within,
-    session::{Cause, Dialect, Fault, Session},
+    connection::{not_data, within},
+    session::{Cause, Dialect, Session},
 };
 
 /// The limit for one transaction, or for taking locks.
@@ -64,11 +59,14 @@ pub(super) struct Writer<'a> {
     pub(super) writers: &'a mut Noted,
     pub(super) inspector: &'a mut Inspector,
     pub(super) permission: &'a mut Permission,
+    pub(super) uncommitted: &'a mut Uncommitted,
     /// The staging table that takes all records instead of their own table.
     pub(super) stage: Option<&'a Stage>,
     pub(super) records: &'a [SinkRecord],
     pub(super) tolerates_errors: bool,
-    /// Whether the last source transaction may wait for more of its records.
+    /// Whether the next `put` may have more records of the last source transaction.
+    pub(super) may_continue: bool,
+    /// Whether that transaction may be held until then.
     pub(super) may_wait: bool,
     pub(super) state: State,
 }
@@ -78,7 +76,7 @@ pub(super) struct Writer<'a> {
 pub(super) struct State {
     /// By their configured names, with whether the sink may widen their columns.
     tables: BTreeMap<String, (Arc<Table>, bool)>,
-    failures: Failures,
+    pub(super) failures: Failures,
     skipped: Vec<(usize, &'static str)>,
 }
 
@@ -96,42 +94,6 @@ enum Stop {
     Incomplete(usize),
 }
 
-/// Why a transaction was rolled back.
-enum Abort {
-    TableChanged,
-    Rejected {
-        error: Error,
-        /// Whether later rows could make the same rows valid.
-        may_be_incomplete: bool,
-        cause: Cause,
-    },
-}
-
-impl Abort {
-    const fn bad_record(error: Error) -> Self {
-        Self::Rejected { error, may_be_incomplete: false, cause: Cause::Other }
-    }
-}
-
-/// A table that a transaction writes.
-struct Touched<'a> {
-    table: &'a Arc<Table>,
-    /// The first of its records.
-    record: usize,
-    /// Also set if a trigger, rule or function could do that.
-    removes_rows: bool,
-}
-
-/// Who checks the foreign keys.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Checks {
-    Database,
-    /// The same, with the deletes of moves [postponed](moves::postpone).
-    Reordered,
-    /// See [`integrity`].
-    Sink,
-}
-
 impl Writer<'_> {
     /// Returns the records that cannot be stored, and the first one that must wait. If the last failure
     /// [`halts`], every record before it is written, and none after it.
@@ -139,8 +101,10 @@ impl Writer<'_> {
         let (mut next, mut attempts, tolerates_errors) = (0, 0, self.tolerates_errors);
         let is_halt = |(_, error): &(usize, Error)| halts(error, tolerates_errors);
         while next < self.records.len() && !self.state.failures.iter().any(is_halt) {
-            let (mut rows, end) = self.convert_batch(next).await?;
-            moves::pair(&mut rows, self.records, |record| self.known_table(record));
+            if !self.commit_before(next).await? {
+                break;
+            }
+            let (rows, end) = self.convert_batch(next).await?;
             let stop = self.write(&rows, end == self.records.len()).await?;
             let Some(Stop::TableChanged(at) | Stop::Incomplete(at)) = stop else {
                 (next, attempts) = (end, 0);
@@ -157,6 +121,8 @@ impl Writer<'_> {
                 return Err(Error::retriable("the definition of a table keeps changing"));
             }
         }
+        let halt = self.state.failures.iter().filter(|it| is_halt(it)).map(|(at, _)| *at).min();
+        self.commit_before(halt.unwrap_or(next)).await?;
         let State { mut failures, mut skipped, .. } = self.state;
         failures.sort_by_key(|(index, _)| *index);
         if let Some(at) = failures.iter().position(is_halt) {
@@ -170,9 +136,28 @@ impl Writer<'_> {
         Ok((failures, next))
     }
 
-    fn known_table(&self, SinkRecord { record, .. }: &SinkRecord) -> Option<&Table> {
-        let name = self.options.table_for(&record.topic, Source::of(record).as_ref()).ok()?;
-        self.state.tables.get(&name).map(|(table, _)| &**table)
+    /// Whether the records from `index` may include more of a source transaction.
+    fn continues(&self, transaction: Option<i64>, index: usize) -> bool {
+        let mut rest = self.records[index..].iter();
+        transaction.is_some()
+            && (rest.find_map(|next| change::continues(&next.record, transaction)))
+                .unwrap_or(self.may_continue)
+    }
+
+    /// Commits the open transaction if its source transaction ends before the record at `index`.
+    /// Returns false if that has failed.
+    async fn commit_before(&mut self, index: usize) -> Result<bool> {
+        if self.continues(self.uncommitted.transaction(), index) {
+            return Ok(true);
+        }
+        match self.uncommitted.commit(self.client, self.options).await {
+            Ok(()) => Ok(true),
+            Err(error @ Error::Retriable(_)) => Err(error),
+            Err(error) => {
+                self.state.failures.push((index.min(self.records.len() - 1), error));
+                Ok(false)
+            }
+        }
     }
 
     /// Converts the records of one batch, and returns the index after them.
@@ -180,13 +165,21 @@ impl Writer<'_> {
         let (mut rows, mut bytes) = (Vec::<Row>::new(), 0);
         // The source transaction of the last row that is written in order.
         let mut ordered = None;
+        let open = self.uncommitted.transaction();
+        // The current source transaction, if it has actions to verify.
+        let mut unverified = open;
         for index in start..self.records.len() {
-            let delete = change::key_change_start(self.records, index);
+            let (record, delete) =
+                (&self.records[index].record, change::key_change_start(self.records, index));
+            if open.is_some() && change::continues(record, open) == Some(false) {
+                return Ok((rows, index));
+            }
+            let is_tombstone = record.value.value.is_null();
+            let is_enclosed =
+                is_tombstone || unverified.is_some() && change::is_interleaved_row(record);
             let continues = |last: &Row| {
-                let record = &self.records[index].record;
-                let is_tombstone = record.value.value.is_null();
                 let is_same = last.transaction.is_some()
-                    && (is_tombstone || change::transaction(record) == last.transaction);
+                    && (is_enclosed || change::transaction(record) == last.transaction);
                 let operation = last.shape.operation;
                 delete.is_some()
                     || is_tombstone && operation == Operation::Delete && last.record + 1 == index
@@ -201,10 +194,16 @@ impl Writer<'_> {
                 self.state.failures.push((index, error));
                 continue;
             }
-            match self.convert(index, rows.is_empty()).await {
+            let mut converted = self.convert(index, rows.is_empty()).await;
+            if self.uncommitted.is_discarded() {
+                let restart = "a table was created or altered within a source transaction, so the \
+                               task restarts to write that transaction again";
+                converted = Err(converted.map_or_else(not_data, |_| Error::retriable(restart)));
+            }
+            match converted {
                 Ok(Converted::Row(mut row)) => {
-                    if self.records[index].record.value.value.is_null() {
-                        row.transaction = rows.last().and_then(|last| last.transaction);
+                    if is_enclosed {
+                        row.transaction = rows.last().map_or(open, |last| last.transaction);
                     }
                     let first = delete.and_then(|delete| {
                         rows.iter().rev().take(2).position(|row| row.record == delete)
@@ -216,6 +215,10 @@ impl Writer<'_> {
                     }
                     if row.shape.order != Order::Free {
                         ordered = row.transaction;
+                    }
+                    if row.transaction != unverified {
+                        let has_action = actions::needs_verification(&row, self.records);
+                        unverified = row.transaction.filter(|_| has_action);
                     }
                     bytes += row.bytes();
                     rows.push(row);
@@ -282,8 +285,15 @@ impl Writer<'_> {
                 return Ok(Converted::Postponed);
             }
             let name = &table.name;
+            self.uncommitted.discard(client).await?;
             let widen = evolution::widen(client, catalog, (name, self.stage), widest, options);
             if !within(REWRITE_TIMEOUT, widen).await? {
+                // After a restart, the task would try it again.
+                if self.uncommitted.is_discarded() {
+                    return Err(Error::fatal(format!(
+                        "cannot widen the columns of table {name}; change their types"
+                    )));
+                }
                 self.targets.unalterable.insert(table.id);
             }
             let widened = within(TIMEOUT, catalog.describe(client, name)).await?;
@@ -327,8 +337,10 @@ impl Writer<'_> {
         }
     }
 
-    async fn define(&self, name: &TableName, change: &Change<'_>) -> Result<Table> {
+    async fn define(&mut self, name: &TableName, change: &Change<'_>) -> Result<Table> {
         let Self { client, catalog, options, problems, stage, .. } = *self;
+        // A definition would commit the open transaction.
+        self.uncommitted.discard(client).await?;
         within(
             TIMEOUT,
             evolution::define(client, catalog, (name, stage), change, options, problems),
@@ -366,53 +378,60 @@ impl Writer<'_> {
     async fn write(&mut self, rows: &[Row], is_last: bool) -> Result<Option<Stop>> {
         let mut pending = vec![rows];
         while let Some(rows) = pending.pop().filter(|rows| !rows.is_empty()) {
-            let first = &rows[0];
+            let (first, last) = (&rows[0], &rows[rows.len() - 1]);
+            if !self.commit_before(first.first_record).await? {
+                break;
+            }
             // A source transaction may be valid only as a whole, so it is divided last.
-            let boundary = (1..rows.len())
-                .filter(|at| rows[*at].transaction != rows[at - 1].transaction)
-                .min_by_key(|at| at.abs_diff(rows.len() / 2));
-            let is_end = is_last && pending.is_empty();
-            if pending.is_empty()
-                && self.may_wait
-                && let Some(delete) = moves::first_waiting(rows)
-            {
-                // The rows before the delete do not wait if its transaction cannot.
-                let is_whole = !self.tolerates_errors && self.can_hold(rows);
-                match boundary.unwrap_or(if is_whole { 0 } else { delete }) {
-                    0 => return Ok(Some(Stop::Incomplete(first.first_record))),
-                    at => pending.extend([&rows[at..], &rows[..at]]),
-                }
+            let mut boundaries =
+                (1..rows.len()).filter(|at| rows[*at].transaction != rows[at - 1].transaction);
+            let boundary = boundaries.clone().min_by_key(|at| at.abs_diff(rows.len() / 2));
+            let (earlier, own) = rows.split_at(boundaries.next_back().unwrap_or(0));
+            let is_unverified = (self.uncommitted.is_open()
+                || own.iter().any(|row| actions::needs_verification(row, self.records)))
+                && self.continues(last.transaction, last.record + 1);
+            // The earlier transactions do not wait with the last one.
+            if is_unverified && !earlier.is_empty() {
+                pending.extend([own, earlier]);
                 continue;
             }
+            let can_hold = is_last && pending.is_empty() && self.can_hold(rows);
+            let rest = match is_unverified {
+                false => Rest::None,
+                true if can_hold && !self.uncommitted.is_open() => Rest::Held,
+                true => Rest::Uncommitted,
+            };
             let (mut error, may_be_incomplete, cause) =
-                match within(TIMEOUT, self.transact(rows, Checks::Database)).await? {
+                match self.attempt(rows, boundary.is_none(), rest).await? {
                     None => continue,
                     Some(Abort::TableChanged) => {
                         return Ok(Some(Stop::TableChanged(first.first_record)));
+                    }
+                    Some(Abort::Unverified) => {
+                        return Ok(Some(Stop::Incomplete(first.first_record)));
                     }
                     Some(Abort::Rejected { error, may_be_incomplete, cause }) => {
                         (error, may_be_incomplete, cause)
                     }
                 };
-            if cause == Cause::DeleteAction
-                && within(TIMEOUT, self.transact(rows, Checks::Reordered)).await?.is_none()
-            {
-                continue;
-            }
+            let is_action = matches!(cause, Cause::DeleteAction | Cause::WrongAction);
             if boundary.is_none() {
-                let can_wait = may_be_incomplete && is_end && self.can_hold(rows);
+                let can_wait = may_be_incomplete && can_hold;
                 // A held record cannot go to the dead-letter topic.
-                let mut may_hold = can_wait && !self.tolerates_errors;
+                let mut may_hold =
+                    can_wait && (!self.tolerates_errors || cause == Cause::WrongAction);
                 // Waiting for the next record is cheaper than verifying whole tables.
                 let is_stuck = cause == Cause::ForeignKey
                     && first.transaction.is_some()
                     && (!may_hold || integrity::awaits_snapshot(rows, self.records));
                 // If errors are tolerated, a violation is a dead letter instead.
                 let is_stuck = is_stuck && !self.tolerates_errors;
-                if (is_stuck || cause == Cause::DeleteAction) && self.may_suspend().await? {
-                    // The user's triggers must not miss the rows.
-                    if !rows.iter().any(|row| row.table.dependencies.intercepts_writes) {
-                        match within(TIMEOUT, self.transact(rows, Checks::Sink)).await? {
+                // The user's triggers must not miss the rows.
+                let has_triggers = rows.iter().any(|row| row.table.dependencies.intercepts_writes);
+                let may_suspend = (is_stuck || is_action) && self.may_suspend().await?;
+                if may_suspend {
+                    if !has_triggers {
+                        match within(TIMEOUT, self.transact(rows, Checks::Sink, rest)).await? {
                             None => continue,
                             // The rows that refer to a moved one follow it, perhaps in the next `put`.
                             Some(Abort::Rejected { cause: Cause::ForeignKey, .. }) => {
@@ -428,19 +447,28 @@ impl Writer<'_> {
                     return Ok(Some(Stop::Incomplete(first.first_record)));
                 }
                 self.may_wait &= !pending.is_empty();
+                if cause == Cause::WrongAction {
+                    let needs_grant = !may_suspend
+                        && !has_triggers
+                        && rest != Rest::Uncommitted
+                        && !self.uncommitted.is_open();
+                    let error = integrity::suggest_for_action(&error, needs_grant, self.options);
+                    self.state.failures.push((first.first_record, error));
+                    break;
+                }
             }
             // An error that is not about values would recur for each row of the table.
             let is_about_table = !matches!(error, Error::Data(_))
                 && boundary.is_none()
                 && rows.iter().all(|row| self.topic(row) == self.topic(first));
-            let middle = moves::split(rows, self.tolerates_errors);
+            let middle = self.middle(rows);
             if let Some(at) = boundary.or(middle).filter(|_| !is_about_table) {
                 let (first, second) = rows.split_at(at);
                 pending.extend([second, first]);
                 continue;
             }
             if cause == Cause::DeleteAction {
-                error = integrity::suggest_for_move(&error, first, self.records, self.options);
+                error = integrity::suggest_for_key_change(&error, first, self.options);
             }
             let is_last = halts(&error, self.tolerates_errors);
             for row in if is_last { &rows[..1] } else { rows } {
@@ -456,6 +484,52 @@ impl Writer<'_> {
         Ok(None)
     }
 
+    /// Writes rows with active foreign keys: in order, or else with their deletes postponed if they
+    /// are one source transaction.
+    async fn attempt(&mut self, rows: &[Row], is_one: bool, rest: Rest) -> Result<Option<Abort>> {
+        // With tolerated errors, a bad record must be found while it can still have a dead letter.
+        if rest == Rest::Held && rows.len() > held::MAX_TRIAL_ROWS && !self.tolerates_errors {
+            return Ok(Some(Abort::Unverified));
+        }
+        let abort = within(TIMEOUT, self.transact(rows, Checks::Database, rest)).await?;
+        let cause = match abort {
+            Some(Abort::Rejected { cause, .. }) => Some(cause),
+            // If no action reaches a row in the other order, nothing needs to wait.
+            Some(Abort::Unverified) => None,
+            None | Some(Abort::TableChanged) => return Ok(abort),
+        };
+        let depends_on_order = matches!(
+            cause,
+            None | Some(Cause::DeleteAction | Cause::WrongAction | Cause::ForeignKey)
+        );
+        if !is_one || !depends_on_order || !reorder::may_help(rows, self.records) {
+            return Ok(abort);
+        }
+        Ok(match within(TIMEOUT, self.transact(rows, Checks::Reordered, rest)).await? {
+            // The action has hidden a bad record.
+            bad @ Some(Abort::Rejected { cause: Cause::Other, .. })
+                if cause == Some(Cause::WrongAction) =>
+            {
+                bad
+            }
+            other => other.and(abort),
+        })
+    }
+
+    /// Where to divide the rejected rows of one source transaction: close to the middle, but if possible
+    /// not within a key change.
+    fn middle(&self, rows: &[Row]) -> Option<usize> {
+        let is_outside = |at: &usize| {
+            let delete = change::delete_event(self.records, rows[at - 1].record);
+            delete.and_then(|delete| change::key_change_end(self.records, delete))
+                < Some(rows[*at].first_record)
+        };
+        let outside =
+            (1..rows.len()).filter(is_outside).min_by_key(|at| at.abs_diff(rows.len() / 2));
+        // Skipping only one half of a key change would lose or duplicate its row.
+        outside.or((rows.len() > 1 && !self.tolerates_errors).then(|| rows.len() - 1))
+    }
+
     fn topic(&self, row: &Row) -> &str {
         &self.records[row.record].origin.partition.topic
     }
@@ -464,217 +538,23 @@ impl Writer<'_> {
         let Row { transaction, first_record, .. } = rows[0];
         self.may_wait
             && transaction.is_some()
+            // A record that has failed would lose its dead letter.
+            && self.state.failures.iter().all(|(index, _)| *index < first_record)
             && self.records.len() - first_record <= held::MAX_RECORDS
             && rows.iter().map(Row::bytes).sum::<usize>() <= MAX_BATCH_BYTES
     }
 
     async fn may_suspend(&mut self) -> Result<bool> {
-        within(TIMEOUT, self.permission.is_granted(self.client)).await
-    }
-
-    async fn transact(&mut self, rows: &[Row], checks: Checks) -> Result<Option<Abort>> {
-        let Self { client, catalog, options, records, .. } = *self;
-        let offsets = self.offsets_to_store(rows);
-        if !offsets.is_empty() {
-            self.progress.prepare(client, options, &self.problems.report).await?;
-        }
-        let groups = match checks {
-            Checks::Reordered => batch::group(moves::postpone(rows, records)),
-            Checks::Database | Checks::Sink => batch::group(rows),
-        };
-        let statements = plan(&groups, client, records, checks);
-        let run = async |sql| client.execute(sql).await.map_err(Error::from);
-        let tables = touched(rows);
-        // Both sessions keep this order, and PostgreSQL's needs only one round trip for it.
-        let ((), is_admitted) = tokio::try_join!(biased; run("BEGIN"), self.admit(&tables))?;
-        if !is_admitted {
-            return run("ROLLBACK").await.map(|()| Some(Abort::TableChanged));
-        }
-        if checks == Checks::Sink {
-            run(integrity::suspend(client.dialect())).await?;
-        }
-        let executed = statement::execute(client, &statements).await;
-        let mut findings = Findings::default();
-        let mut is_valid = true;
-        if checks == Checks::Sink && executed.is_ok() {
-            run(integrity::resume(client.dialect())).await?;
-            is_valid =
-                integrity::verify(client, catalog, rows, records, &mut findings.problems).await?;
-        }
-        let result = match executed {
-            Ok(_) if !is_valid => Err(Abort::Rejected {
-                error: Error::data("the rows violate a constraint"),
-                may_be_incomplete: true,
-                cause: Cause::ForeignKey,
-            }),
-            Ok(_) if !self.has_same_tables(&tables).await? => Err(Abort::TableChanged),
-            Ok(counts) => check_identities(&statements, &counts, options)
-                .and_then(|()| check_existing(&statements, &counts, records, options))
-                .map(|()| counts)
-                .map_err(Abort::bad_record),
-            Err((index, error)) => Err(rejection(error, &statements[index].rows[..1])?),
-        };
-        let counts = match result {
-            Ok(_) if !self.update_witnesses(&tables).await? => {
-                return run("ROLLBACK").await.map(|()| Some(Abort::TableChanged));
+        let Self { client, permission, uncommitted, .. } = self;
+        let is_granted = async {
+            if !uncommitted.is_open() {
+                return permission.is_granted(client).await;
             }
-            Ok(counts) => counts,
-            Err(abort) => return run("ROLLBACK").await.map(|()| Some(abort)),
+            client.execute(uncommitted.begin_sql()).await?;
+            let is_granted = permission.is_granted(client).await?;
+            client.execute(uncommitted.rollback_sql()).await?;
+            Ok(is_granted)
         };
-        late_inserts::check(client, self.progress, rows, records, &mut findings.problems).await?;
-        late_inserts::note(client, self.progress, &statements, &counts, records).await?;
-        self.inspector.note_rows(rows, records, options, &mut findings);
-        for (statement, count) in statements.iter().zip(counts) {
-            self.inspector.note_count(statement, count, records, &mut findings);
-        }
-        let Origin { partition, offset } = &records[rows[0].first_record].origin;
-        let locate = |(key, message): (&String, &String)| {
-            let key = self.stage.map_or(key, |stage| &stage.problem);
-            (key.clone(), format!("in the batch from offset {offset} of {partition}: {message}"))
-        };
-        self.problems.raise(findings.problems.iter().map(locate).collect()).await?;
-        let report = &self.problems.report;
-        if rows.iter().any(|row| change::ends_snapshot(&records[row.record].record)) {
-            let tables = self.targets.names();
-            findings.repaired.extend(integrity::review(client, catalog, &tables, report).await?);
-        }
-        self.progress.store(client, &offsets).await?;
-        if let Err(error) = client.execute("COMMIT").await {
-            return rejection(error, &rows.iter().collect::<Vec<_>>()).map(Some);
-        }
-        self.progress.set_stored(&offsets);
-        findings.count(report);
-        findings.repaired.retain(|key| !findings.problems.contains_key(key));
-        self.problems.resolve(findings.repaired).await?;
-        Ok(None)
-    }
-
-    /// The offset after each partition's last row that must not be written twice. It stays below
-    /// a rejected record, whose dead letter is not durable yet.
-    fn offsets_to_store(&self, rows: &[Row]) -> SinkOffsets {
-        let limit = self.state.failures.iter().map(|(index, _)| *index).min().unwrap_or(usize::MAX);
-        let dependent = rows.iter().filter(|row| row.must_not_repeat());
-        let origins =
-            dependent.filter(|row| row.record < limit).map(|row| &self.records[row.record].origin);
-        origins.map(|origin| (origin.partition.clone(), origin.offset + 1)).collect()
-    }
-
-    /// Returns false if a table may have lost its rows. The next attempt then checks them all.
-    async fn admit(&mut self, tables: &[Touched<'_>]) -> Result<bool> {
-        let Self { client, options, stage, .. } = *self;
-        for Touched { table, .. } in tables.iter().filter(|_| stage.is_none()) {
-            if !self.targets.witnesses.admit(client, self.progress, table, options).await? {
-                tables.iter().for_each(|other| self.targets.distrust(other.table));
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Returns false if that has aborted the transaction.
-    async fn update_witnesses(&mut self, tables: &[Touched<'_>]) -> Result<bool> {
-        let Self { client, options, records, stage, .. } = *self;
-        let witnesses = &mut self.targets.witnesses;
-        for &Touched { table, record, removes_rows } in tables.iter().filter(|_| stage.is_none()) {
-            let used = (&**table, &records[record].origin.partition);
-            if !witnesses.update(client, self.progress, used, removes_rows, options).await? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    async fn has_same_tables(&self, tables: &[Touched<'_>]) -> Result<bool> {
-        for &Touched { table, .. } in tables {
-            match self.catalog.describe(self.client, &table.name).await {
-                Ok(Some(current)) if current == **table => {}
-                Err(error @ Error::Retriable(_)) => return Err(error),
-                // The next attempt blames a lasting error on a record of that table.
-                _ => return Ok(false),
-            }
-        }
-        Ok(true)
-    }
-}
-
-/// The descriptions that `rows` were formatted for, in the order of their tables' IDs.
-fn touched(rows: &[Row]) -> Vec<Touched<'_>> {
-    let mut tables: Vec<Touched<'_>> = Vec::new();
-    for Row { table, record, shape, .. } in rows {
-        let removes_rows = table.dependencies.runs_code
-            || matches!(
-                shape.operation,
-                Operation::Delete | Operation::Truncate | Operation::ChangeKey
-            );
-        match tables.iter_mut().rfind(|other| Arc::ptr_eq(other.table, table)) {
-            Some(known) => known.removes_rows |= removes_rows,
-            None => tables.push(Touched { table, record: *record, removes_rows }),
-        }
-    }
-    tables.sort_by_key(|touched| touched.table.id);
-    tables
-}
-
-/// Deferrable constraints are checked at the commit, because one statement of the source becomes
-/// several.
-fn plan<'a>(
-    groups: &'a [batch::Group<'a>],
-    session: &Session,
-    records: &[SinkRecord],
-    checks: Checks,
-) -> Vec<Statement<'a>> {
-    let (mut statements, mut is_deferred, mut may_have_events) = (Vec::new(), false, false);
-    for group in groups {
-        let row @ Row { table, shape, .. } = group.rows[0];
-        let mut set_constraints = |mode| {
-            let sql = format!("SET CONSTRAINTS ALL {mode}");
-            statements.push(Statement { sql, rows: &group.rows[..1], count: Count::Unused });
-        };
-        if shape.operation == Operation::Truncate
-            && may_have_events
-            && session.dialect() == Dialect::Postgres
-        {
-            // A table with pending checks cannot be truncated.
-            set_constraints("IMMEDIATE");
-            is_deferred = false;
-        } else if table.dependencies.has_deferrable && !is_deferred {
-            set_constraints("DEFERRED");
-            is_deferred = true;
-        }
-        may_have_events |= shape.order != Order::Free;
-        let referenced = match row.partner {
-            _ if checks == Checks::Sink => None,
-            _ if moves::has_actions(row, records) => Some(Count::Referenced),
-            Partner::Undecided | Partner::Overdue => Some(Count::Cascaded),
-            Partner::None | Partner::At(_) => None,
-        };
-        let find = |count| statement::find_referenced(group, count, session.dialect());
-        statements.extend(referenced.map(find));
-        statements.extend(statement::plan(group, session));
-    }
-    statements
-}
-
-/// Fails if the error is retriable, which ends the session.
-fn rejection(Fault { error, cause }: Fault, rows: &[&Row]) -> Result<Abort> {
-    let mut tables: Vec<_> = rows.iter().map(|row| &row.table).collect();
-    tables.sort_by_key(|table| table.id);
-    tables.dedup_by_key(|table| table.id);
-    let names: Vec<_> = tables.iter().map(|table| table.name.to_string()).collect();
-    let error = error.context(format_args!("cannot write to table {}", names.join(", ")));
-    let may_be_incomplete = match cause {
-        // It was dropped after it was described.
-        Cause::MissingColumn => return Ok(Abort::TableChanged),
-        Cause::MissingTable if tables.iter().all(|table| !table.dependencies.runs_code) => {
-            return Ok(Abort::TableChanged);
-        }
-        Cause::ForeignKey | Cause::DeleteAction => true,
-        Cause::Conflict => tables.iter().any(|table| table.dependencies.has_deferrable),
-        Cause::Unsupported => rows.iter().all(|row| row.shape.operation == Operation::Truncate),
-        _ => false,
-    };
-    match error {
-        Error::Retriable(_) => Err(error),
-        _ => Ok(Abort::Rejected { error, may_be_incomplete, cause }),
+        within(TIMEOUT, is_granted).await
     }
 }

@@ -62,10 +62,16 @@ pub(in crate::sink) const SQL: &str = "
                JOIN pg_attribute ca ON (ca.attrelid, ca.attnum) = (conrelid, own)
                JOIN pg_attribute pa ON (pa.attrelid, pa.attnum) = (confrelid, other)
                JOIN pg_operator o ON o.oid = equality)) ELSE 'true' END,
-           ARRAY[conrelid::text], false
+           ARRAY[conrelid::text, confdeltype::text, confupdtype::text,
+                 (SELECT coalesce(bool_or(indkey::int2[] && conkey), true)::text FROM pg_index
+                  WHERE indrelid = conrelid AND indisunique)], false
     FROM pg_trigger JOIN pg_constraint k ON k.oid = tgconstraint
     WHERE tgrelid = ANY ((SELECT oids FROM tree)::oid[]) AND confrelid = tgrelid
-      AND confdeltype IN ('c', 'n', 'd')
+    UNION
+    SELECT 'inherited', '', ARRAY(SELECT attname::text FROM pg_attribute
+                                  WHERE attrelid = conrelid AND attnum = ANY (conkey) ORDER BY 1), false
+    FROM pg_constraint WHERE conrelid = ANY ((SELECT oids FROM tree)::oid[])
+      AND (confupdtype IN ('c', 'n', 'd') OR confdeltype = 'd')
     UNION
     SELECT 'root', root::oid::text, '{}', false FROM pg_partition_root(to_regclass($1)) root
     WHERE root IS NOT NULL
@@ -118,7 +124,11 @@ pub(in crate::sink) struct Dependencies {
     /// For each `ON DELETE` action, the SQL condition that it reaches a row from the row `t`. It is
     /// `true` if the user cannot see all rows of the other table.
     pub(in crate::sink) referrers: Vec<String>,
-    /// The IDs of the tables that those actions reach.
+    /// The same for each `ON UPDATE` action that can change a key or another unique value.
+    pub(in crate::sink) key_referrers: Vec<String>,
+    /// Whether an `ON DELETE SET DEFAULT` can do that.
+    pub(in crate::sink) delete_changes_keys: bool,
+    /// The IDs of the tables that have a foreign key to this one.
     pub(in crate::sink) referring_tables: Vec<i64>,
     /// The foreign keys with an `ON DELETE` action, from or to this table.
     pub(in crate::sink) actions: Vec<String>,
@@ -131,7 +141,9 @@ pub(in crate::sink) struct Dependencies {
     /// In the order of its index. Empty if there is none, or if it is inexact.
     pub(in crate::sink) primary_key: Vec<String>,
     /// The columns whose update changes other rows.
-    propagated: Vec<String>,
+    pub(super) propagated: Vec<String>,
+    /// The columns to which an action of a parent can give another value than null.
+    pub(super) inherited: Vec<String>,
     uniques: Vec<Unique>,
 }
 
@@ -156,12 +168,8 @@ impl Dependencies {
                 "partition" => found.is_partition = true,
                 "moves_by_delete" => found.moves_by_delete = true,
                 "root" => found.root = name.parse().ok(),
-                "referrer" => {
-                    found.referrers.push(name);
-                    found
-                        .referring_tables
-                        .extend(columns.iter().filter_map(|id| id.parse::<i64>().ok()));
-                }
+                "referrer" => found.add_referrer(name, &columns),
+                "inherited" => found.inherited.extend(columns),
                 "referenced" => found.is_referenced = true,
                 "cascaded" => found.is_deleted_by_cascade = true,
                 "unique_key_recheck" => {}
@@ -188,29 +196,43 @@ impl Dependencies {
         Ok(found)
     }
 
+    /// `facts` has the child's ID, the codes of both rules, and whether its columns are in a unique index.
+    fn add_referrer(&mut self, condition: String, facts: &[String]) {
+        let [child, on_delete, on_update, is_in_key] = facts else { return };
+        let [deletes, updates] = [on_delete, on_update].map(|it| matches!(&**it, "c" | "n" | "d"));
+        let is_in_key = is_in_key == "true";
+        self.referring_tables.extend(child.parse::<i64>());
+        self.delete_changes_keys |= is_in_key && on_delete == "d";
+        self.key_referrers.extend((is_in_key && updates).then(|| condition.clone()));
+        self.referrers.extend(deletes.then_some(condition));
+    }
+
     /// Adds an index of MySQL.
     pub(in crate::sink) fn add_unique(&mut self, columns: Vec<String>, is_inexact: bool) {
         self.uniques.push(Unique { columns, is_deferrable: false, is_inexact });
     }
 
-    /// Adds a foreign key of MySQL with its `ON DELETE` and `ON UPDATE` rules. `referenced` has the
-    /// columns of this table that it refers to, the condition for [`Self::referrers`], and the child's ID.
+    /// Adds a foreign key of MySQL with its `ON DELETE` and `ON UPDATE` rules. `referring` has its
+    /// columns if this table is the child. If it is the parent, `referenced` has its columns, the
+    /// condition for [`Self::referrers`], and the child's ID.
     pub(in crate::sink) fn add_foreign_key(
         &mut self,
         name: &str,
         rules: [&String; 2],
-        is_child: bool,
+        referring: Option<Vec<String>>,
         referenced: Option<(Vec<String>, String, i64)>,
     ) {
         let [on_delete, on_update] = rules.map(|it| it == "CASCADE" || it.starts_with("SET"));
         let cascades = rules[0] == "CASCADE";
         self.has_foreign_key = true;
-        self.is_deleted_by_cascade |= is_child && cascades;
+        self.is_deleted_by_cascade |= referring.is_some() && cascades;
+        self.inherited.extend(referring.filter(|_| on_update).unwrap_or_default());
         self.actions.extend(on_delete.then(|| name.to_owned()));
         if let Some((columns, referrer, child)) = referenced {
             self.has_delete_action |= on_delete;
+            self.key_referrers.extend(on_update.then(|| referrer.clone()));
             self.referrers.extend(on_delete.then_some(referrer));
-            self.referring_tables.extend(on_delete.then_some(child));
+            self.referring_tables.push(child);
             self.propagated.extend(columns.into_iter().filter(|_| on_update));
         }
     }

@@ -1,7 +1,7 @@
 //! Holds back the records at the end of a `put` whose result depends on the next ones. No I/O.
 //!
-//! These are the delete event of a key change, and a source transaction that is valid only as a
-//! whole. Invariant: no offset is committed beyond a held record.
+//! These are the delete event of a key change, and a source transaction that is valid or verified only
+//! as a whole. Invariant: no offset is committed beyond a held record.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,9 +12,11 @@ use tokio::time::Instant;
 use crate::sink::change;
 
 /// How long a record waits for the next one of its partition.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest source transaction that is held. Each `put` writes it again.
 pub(in crate::sink) const MAX_RECORDS: usize = 10_000;
+/// The most rows that are written only to find out whether their transaction must be held.
+pub(in crate::sink) const MAX_TRIAL_ROWS: usize = 500;
 
 #[derive(Default)]
 pub(in crate::sink) struct Held {

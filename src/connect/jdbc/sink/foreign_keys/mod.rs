@@ -1,12 +1,13 @@
 //! Applies change events to tables whose rows depend on each other.
 //!
-//! `dependencies` describes a table's foreign keys, indexes and triggers. `moves` finds the deletes
-//! that must not cause `ON DELETE` actions. Records are `held` until the rest of their source
-//! transaction arrives, and `late_inserts` detects a move that outlasts that wait. `integrity` suspends
-//! and verifies the foreign keys that still reject a transaction.
+//! `dependencies` describes a table's foreign keys, indexes and triggers. `actions` verifies what the
+//! copy's referential actions do in a source transaction. Until that transaction ends, its records are
+//! `held`, or its rows stay `uncommitted`. If it is rejected, `reorder` postpones its deletes, and
+//! `integrity` suspends and verifies the foreign keys.
 
+pub(super) mod actions;
 pub(super) mod dependencies;
 pub(super) mod held;
 pub(super) mod integrity;
-pub(super) mod late_inserts;
-pub(super) mod moves;
+pub(super) mod reorder;
+pub(super) mod uncommitted;

@@ -107,13 +107,13 @@ impl Catalog {
         for key in &*self.foreign_keys(session).await? {
             let (is_child, is_parent) = (key.child == own, key.parent == own);
             if is_child || is_parent {
-                let parent_columns = key.columns.iter().map(|(_, column)| column.clone()).collect();
+                let (child_columns, parent_columns) = key.columns.iter().cloned().unzip();
                 let child_id = locks::key(&[&key.child]);
                 let referenced = is_parent.then_some((parent_columns, key.referrer()?, child_id));
                 dependencies.add_foreign_key(
                     &key.name,
                     [&key.on_delete, &key.on_update],
-                    is_child,
+                    is_child.then_some(child_columns),
                     referenced,
                 );
             }

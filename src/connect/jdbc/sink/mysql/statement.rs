@@ -10,7 +10,7 @@ use crate::{
     session::{Cause, Fault},
     sink::{
         batch::Group,
-        foreign_keys::dependencies::Order,
+        foreign_keys::{actions::Effects, dependencies::Order},
         options::Operation,
         row::Row,
         statement::{Count, Sql, Statement},
@@ -31,7 +31,11 @@ const ALTERATIONS: [u16; 5] = [1264, 1265, 1292, 1366, 1406];
 
 /// The statements of a group, in order. One with [`Count::Inserted`] runs only if the statement
 /// before it has found no row.
-pub(in crate::sink) fn plan<'a>(group: &'a Group<'a>, session: &Session) -> Vec<Statement<'a>> {
+pub(in crate::sink) fn plan<'a>(
+    group: &'a Group<'a>,
+    is_echo: bool,
+    session: &Session,
+) -> Vec<Statement<'a>> {
     let Some(Row { table, shape, .. }) = group.rows.first() else { return Vec::new() };
     let (sql, name) = (Text { sql: Sql { table, shape } }, &table.name);
     let key: Vec<_> = (shape.columns[..shape.key_len].iter())
@@ -83,11 +87,13 @@ pub(in crate::sink) fn plan<'a>(group: &'a Group<'a>, session: &Session) -> Vec<
                 let new = sql.has_key(row);
                 let exists =
                     format!("EXISTS (SELECT 1 FROM (SELECT 1 FROM {name} WHERE {new} LIMIT 1) t)");
-                add(
-                    format!("DELETE FROM {name} WHERE {old} AND NOT ({new}) AND {exists}"),
-                    Count::Unused,
-                );
-                let update = sql.update(row, &format!("{old} OR {new}"));
+                let update = if is_echo {
+                    sql.update(row, &format!("{old} AND NOT {exists} OR {new}"))
+                } else {
+                    let stale = format!("{old} AND NOT ({new}) AND {exists}");
+                    add(format!("DELETE FROM {name} WHERE {stale}"), Count::Unused);
+                    sql.update(row, &format!("{old} OR {new}"))
+                };
                 if shape.needs_row {
                     add(update, Count::Existing);
                 } else {
@@ -118,16 +124,11 @@ fn fitting(rows: &[&Row], session: &Session) -> usize {
     rows.iter().take(MAX_STATEMENT_ROWS).take_while(fits).count().max(1)
 }
 
-/// The query for the row that a delete removes, if it also meets `condition`.
-pub(in crate::sink) fn select_deleted(row: &Row, condition: &str) -> String {
-    let sql = Text { sql: Sql { table: &row.table, shape: &row.shape } };
-    format!("SELECT 1 FROM {} t WHERE {} AND ({condition})", row.table.name, sql.has_key(row))
-}
-
 /// Returns the statements' row counts, or the first error with its statement's index.
 pub(in crate::sink) async fn execute(
     session: &Session,
     statements: &[Statement<'_>],
+    effects: &mut Effects,
 ) -> Result<Vec<u64>, (usize, Fault)> {
     let mut client = session.client.lock().await;
     let mut counts = Vec::with_capacity(statements.len());
@@ -137,7 +138,7 @@ pub(in crate::sink) async fn execute(
             continue;
         }
         let result = run(&mut client, statement, session.max_packet_bytes).await;
-        match result.and_then(|count| statement.check(count)) {
+        match result.and_then(|count| effects.check(statement, count)) {
             Ok(count) => counts.push(count),
             Err(fault) => {
                 // A rollback does not restore the setting that a truncate has changed.
@@ -203,7 +204,7 @@ struct Text<'a> {
     sql: Sql<'a>,
 }
 
-fn literal(row: &Row, position: usize) -> &str {
+pub(in crate::sink) fn literal(row: &Row, position: usize) -> &str {
     row.values[position].as_deref().unwrap_or("NULL")
 }
 

@@ -83,7 +83,7 @@ async fn a_key_change_that_is_no_update_keeps_the_rows_below_it() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn a_key_change_that_would_delete_or_change_other_rows_is_a_bad_record() {
+async fn a_key_change_that_would_delete_or_change_other_rows_is_rejected() {
     // With these keys, the sink applies tombstones too.
     let by_topic = format!("{REPLICA} | collection.name.format=t | ottla.progress.table=none");
     for (table, records, remedy) in moves() {
@@ -94,9 +94,12 @@ async fn a_key_change_that_would_delete_or_change_other_rows_is_a_bad_record() {
             let db = Fixture::new(&format!("{table} {family}; {TRIGGER}")).await;
             let mut task = start(&db, &DEBEZIUM, keys).await;
             let records = || records.iter().cloned().chain([next_transaction()]);
-            let rejected = try_put(&mut task, records(), tolerates_errors).await.unwrap();
-            assert_eq!(rejected.first().map(|(offset, _)| *offset), Some(0), "{table}");
-            assert_contains(&rejected[0].1, remedy);
+            let message = match try_put(&mut task, records(), tolerates_errors).await {
+                Ok(rejected) => format!("offset {} of t-0: {}", rejected[0].0, rejected[0].1),
+                Err(pause) => pause.to_string(),
+            };
+            assert_contains(&message, "offset 0 of t-0");
+            assert_contains(&message, remedy);
             assert_eq!(db.sql("TABLE c; TABLE g").await, ["2|kept|0|1", "2"]);
             assert_eq!(db.sql("SELECT id FROM t WHERE id < 9").await, ["1"], "{table}");
 
@@ -133,7 +136,8 @@ async fn a_key_change_whose_create_event_is_bad_does_not_cascade() {
     for db in databases(TABLES).await {
         let mut task = start(&db, &DEBEZIUM, REPLICA).await;
         let moved = key_change("t", 1, 5, &[("name", text("ab  "))]);
-        let records = moved.into_iter().chain([change(2, "t", "d", 2, &[])]);
+        let records =
+            moved.into_iter().chain([change(2, "t", "d", 2, &[]), change(3, "t", "c", 9, &[])]);
         let rejected = try_put(&mut task, records, true).await.unwrap();
         assert!(matches!(rejected[..], [(0, _), (2, _)]), "{rejected:?}");
         assert_eq!(rejected[0].1, rejected[1].1);
@@ -320,16 +324,15 @@ async fn a_move_keeps_its_children_whatever_a_trigger_writes_between_its_halves(
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn a_move_whose_children_have_no_events_is_a_bad_record() {
+async fn a_move_whose_children_have_no_events_pauses_its_topic() {
     let many_writes = vec![change(1, "log", "u", 1, &[]); 1100];
     for writes in trigger_writes().into_iter().chain([many_writes]) {
         let db = Fixture::new(TWO_FAMILIES).await;
         let mut task = start(&db, &DEBEZIUM, REPLICA).await;
         let rest = vec![change(1, "t", "c", 5, &[]), next_transaction()];
         let records = [vec![partitioned_delete(1)], writes, rest].concat();
-        let rejected = try_put(&mut task, records, false).await.unwrap();
-        assert!(matches!(rejected[..], [(0, _)]), "{rejected:?}");
-        assert_contains(&rejected[0].1, "may only have moved the row");
+        let pause = try_put(&mut task, records, false).await.unwrap_err();
+        assert_contains(pause, "may only have moved the row");
         assert_eq!(db.sql(ALL_ROWS).await, ["1", "3", "2|1", "4|3", "2"]);
     }
 }
@@ -386,44 +389,30 @@ async fn a_bad_insert_after_a_cascade_is_not_blamed_on_the_delete() {
     let db = Fixture::new(&format!("{TWO_FAMILIES}; ALTER TABLE t ADD CHECK (id <> 5)")).await;
     let (cascade, insert) = (change(1, "c", "d", 2, &[]), change(1, "t", "c", 5, &[]));
     let records = [partitioned_delete(1), cascade, insert, next_transaction()];
-    let rejected =
-        try_put(&mut start(&db, &DEBEZIUM, REPLICA).await, records, false).await.unwrap();
+    let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+    assert_contains(try_put(&mut task, records.clone(), false).await.unwrap_err(), "offset 2 of");
+    assert_eq!(db.sql(ALL_ROWS).await, ["1", "3", "2|1", "4|3", "2"]);
+
+    let rejected = try_put(&mut task, records, true).await.unwrap();
     assert!(matches!(rejected[..], [(2, _)]), "{rejected:?}");
-    assert_eq!(db.sql(ALL_ROWS).await, ["3", "4|3"]);
+    assert_eq!(db.sql(ALL_ROWS).await, ["3", "9", "4|3"]);
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and MySQL"]
-async fn an_insert_after_the_wait_for_it_is_a_problem_also_after_a_restart() {
+async fn an_insert_after_the_wait_for_it_is_a_problem() {
     // The row 7 has no children, and the transaction 2 is not that of the delete.
     for (deleted, transaction, is_reported) in [(1, 1, true), (1, 2, false), (7, 1, false)] {
         for db in databases(&format!("{TWO_FAMILIES}; INSERT INTO t VALUES (7)")).await {
             let mut task = start(&db, &DEBEZIUM, REPLICA).await;
             put(&mut task, [change(1, "t", "c", 8, &[]), partitioned_delete(deleted)]).await;
-            tokio::time::pause();
-            tokio::time::advance(std::time::Duration::from_secs(6)).await;
-            tokio::time::resume();
-            put(&mut task, []).await;
+            time_out(&mut task).await;
             assert_eq!(db.sql("SELECT id FROM g").await.is_empty(), deleted == 1);
             assert_eq!(problems(&task), "");
 
-            let mut task = start(&db, &DEBEZIUM, REPLICA).await;
             let insert = numbered(2, [change(transaction, "t", "c", 5, &[])]);
             assert_eq!(task.put(insert, false).await, Ok(Vec::new()));
-            assert_eq!(problems(&task).contains("only moved the row"), is_reported);
+            assert_eq!(problems(&task).contains("only have moved the row"), is_reported);
         }
     }
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn a_bulk_delete_cascades_before_its_transaction_ends() {
-    let db = Fixture::new(TWO_FAMILIES).await;
-    let mut task = start(&db, &DEBEZIUM, REPLICA).await;
-    // With tolerated errors, the sink holds 1,000 records instead of the transaction's 10,000.
-    assert_eq!(try_put(&mut task, (1..=1100).map(partitioned_delete), true).await, Ok(Vec::new()));
-    assert_eq!((db.sql(ALL_ROWS).await, problems(&task)), (Vec::new(), String::new()));
-    let insert = numbered(1100, [change(1, "t", "c", 5, &[])]);
-    assert_eq!(task.put(insert, false).await, Ok(Vec::new()));
-    assert_contains(problems(&task), "only moved the row");
 }

@@ -1,5 +1,6 @@
 //! Tests of the sink against a real server.
 
+mod actions;
 mod dropped;
 mod evolution;
 mod exact;
@@ -151,6 +152,14 @@ async fn try_put(
 
 async fn put(task: &mut Sink, records: impl IntoIterator<Item = Record>) {
     assert_eq!(try_put(task, records, false).await, Ok(Vec::new()));
+}
+
+/// Ends the task's wait for more records.
+async fn time_out(task: &mut Sink) {
+    tokio::time::pause();
+    tokio::time::advance(std::time::Duration::from_secs(6)).await;
+    tokio::time::resume();
+    put(task, []).await;
 }
 
 /// The message with which the task rejects `record`.

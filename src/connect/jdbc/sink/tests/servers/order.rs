@@ -146,10 +146,7 @@ async fn a_key_change_without_its_create_event_becomes_a_delete() {
     let mut task = start(&db, &DEBEZIUM, REPLICA).await;
     let [delete, tombstone, _] = key_change("t", 9, 5, &[]);
     put(&mut task, [delete, tombstone]).await;
-    tokio::time::pause();
-    tokio::time::advance(std::time::Duration::from_secs(6)).await;
-    tokio::time::resume();
-    put(&mut task, []).await;
+    time_out(&mut task).await;
     assert_eq!(db.sql("SELECT id FROM t ORDER BY id").await, ["1", "2", "3"]);
 }
 
@@ -191,6 +188,7 @@ async fn cascades_across_partitions_are_reported() {
     let db = Fixture::new(TREE).await;
     let mut task = start(&db, &DEBEZIUM, REPLICA).await;
     put(&mut task, [change(1, "t", "d", 1, &[])]).await;
+    time_out(&mut task).await;
     assert_eq!(problems(&task), "");
     let mut late = numbered(0, [child_event(1, "u", 2, None), change(2, "t", "t", 0, &[])]);
     late.iter_mut().for_each(|record| record.origin.partition.partition = 1);

@@ -1,0 +1,330 @@
+//! Verifies the copy's referential actions against the source's events. No I/O.
+//!
+//! PostgreSQL runs a statement's actions after all of its rows, and logs their results as events. The
+//! copy runs its own after each event, so they can reach a row that the source changes first. Each row
+//! that they reach has a later event in the same transaction, which corrects its values. That is not
+//! enough if an action has deleted the row or changed its key, so [`Probe`]s check what those events find:
+//!
+//! - An update or a key change must find its row.
+//! - A key change may find the row under its new key. The old key may then belong to another row.
+//! - New keys do not change the number of rows, so as many deletes miss a row as inserts find one.
+//! - An insert into a partitioned table may complete a move, whose delete must not have reached a row.
+//!
+//! Invariant: once an action has reached a row, the rows commit only with the end of their source
+//! transaction. MySQL runs its actions row by row, as the copy does, so its events need no verification.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use ottla_connect_api::{Error, SinkRecord, headers};
+
+use crate::{
+    session::{Cause, Fault},
+    sink::{
+        change,
+        options::Operation,
+        problems::Found,
+        row::Row,
+        statement::{Count, Statement},
+        table::Table,
+    },
+};
+
+/// A query that precedes the write of one row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::sink) enum Probe {
+    /// Selects the row if its `ON DELETE` actions would reach another, which they must not.
+    Forbidden,
+    /// The same, but they may.
+    Cascades { may_be_move: bool },
+    /// Selects the row if its `ON UPDATE` actions could change the key of another.
+    Propagates,
+    /// Selects the rows with its key, and with a key change's old key.
+    Finds(Event),
+    /// Only marks the event of a child, which shows that the source's statement has ended.
+    FollowsParent,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::sink) enum Event {
+    Insert,
+    Update,
+    /// A key change that an action of the copy may have made already.
+    Echo,
+    Delete,
+}
+
+/// What the `ON DELETE` actions of a row may do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::sink) enum Cascade {
+    /// No action runs, not even `ON UPDATE`.
+    Suspended,
+    /// The row is postponed, so it follows the events that would verify its actions.
+    Forbidden,
+    /// The row is postponed to the end of its transaction, where only rows without events refer to it.
+    Last,
+    InOrder,
+}
+
+/// What the copy's actions have done in the latest source transaction.
+#[derive(Clone, Default)]
+pub(in crate::sink) struct Effects {
+    pub(in crate::sink) transaction: Option<i64>,
+    has_cascaded: bool,
+    has_changed_keys: bool,
+    /// The partitioned tables whose deletes have reached rows, by their roots.
+    moved: BTreeMap<i64, Arc<Table>>,
+    /// The roots that the planned rows insert into. A postponed delete follows the insert of its move.
+    inserted: BTreeSet<i64>,
+    /// For each root, the deletes that found no row, less the inserts that found one.
+    surplus: BTreeMap<i64, (Arc<Table>, i64)>,
+    /// Whether the sink has stopped waiting for the transaction. A failed check is then a problem.
+    is_committed: bool,
+    pub(in crate::sink) problems: Found,
+}
+
+impl Effects {
+    pub(in crate::sink) const fn has_reached_rows(&self) -> bool {
+        self.has_cascaded || self.has_changed_keys
+    }
+
+    pub(in crate::sink) const fn set_committed(&mut self) {
+        self.is_committed = self.has_reached_rows();
+    }
+
+    /// Returns the probes of `row`, and assumes that its actions reach rows. So the caller plans with
+    /// one clone, and [checks](Self::check) the results with another. `is_divided` shows that the
+    /// transaction spans several batches, so that no other order can be tried.
+    pub(in crate::sink) fn plan(
+        &mut self,
+        row: &Row,
+        records: &[SinkRecord],
+        cascade: Cascade,
+        is_divided: bool,
+    ) -> Vec<Probe> {
+        let (record, found) = (&records[row.record].record, &row.table.dependencies);
+        let mut probes = Vec::new();
+        if !found.has_foreign_key {
+            return probes;
+        }
+        let is_active = cascade != Cascade::Suspended;
+        if is_active && changes_key_by_delete(row, records) {
+            probes.push(Probe::Forbidden);
+        }
+        let Some(mut event) = event(row, records) else { return probes };
+        if self.transaction != row.transaction {
+            *self = Self { transaction: row.transaction, ..Self::default() };
+        }
+        if event == Event::Update && self.has_changed_keys && follows_parent_key(row) {
+            event = Event::Echo;
+        }
+        if is_divided && event != Event::Insert && self.confirm_deletes(row) {
+            probes.push(Probe::FollowsParent);
+        }
+        let is_checked = match event {
+            Event::Insert => self.may_be_displaced(row) || self.completes_move(row),
+            Event::Update => self.must_find(row) && !change::awaits_snapshot(record),
+            Event::Echo | Event::Delete => self.may_be_displaced(row),
+        };
+        probes.extend(is_checked.then_some(Probe::Finds(event)));
+        self.inserted.extend((event == Event::Insert).then(|| row.table.root()));
+        if is_active && event == Event::Delete && found.has_delete_action {
+            // Debezium does not mark the deletes of a partitioned table, so the copy's layout counts too.
+            let may_be_move =
+                found.is_partition || record.headers.iter().any(headers::is_partitioned);
+            let is_move = may_be_move && self.inserted.contains(&row.table.root());
+            if cascade == Cascade::Forbidden || cascade == Cascade::Last && is_move {
+                probes.push(Probe::Forbidden);
+            } else {
+                self.note_cascade(row, may_be_move);
+                probes.push(Probe::Cascades { may_be_move });
+            }
+        } else if is_active && event != Event::Insert && may_change_keys(row) {
+            self.has_changed_keys = true;
+            probes.push(Probe::Propagates);
+        }
+        probes
+    }
+
+    /// Receives the row count of each statement, in order. Fails if the transaction must be rolled back.
+    pub(in crate::sink) fn check(
+        &mut self,
+        statement: &Statement<'_>,
+        count: u64,
+    ) -> Result<u64, Fault> {
+        let Count::Probe(probe) = statement.count else { return Ok(count) };
+        let row = statement.rows[0];
+        self.enter(row.transaction)?;
+        match (probe, count) {
+            (Probe::Forbidden, 1..) => {
+                let message = "deleting the row would remove or change the rows that refer to it, by \
+                               an ON DELETE action";
+                return Err(Fault { error: Error::data(message), cause: Cause::DeleteAction });
+            }
+            (Probe::Cascades { may_be_move }, 1..) => self.note_cascade(row, may_be_move),
+            (Probe::Propagates, 1..) => self.has_changed_keys = true,
+            (Probe::FollowsParent, _) => _ = self.confirm_deletes(row),
+            (Probe::Finds(Event::Insert), _) if self.completes_move(row) => self.reject(
+                &row.table,
+                "an ON DELETE action has run, but an insert follows in the same transaction, so the \
+                 source may only have moved the row to another partition",
+            )?,
+            (Probe::Finds(Event::Insert), 1..) => self.add_surplus(row, -1),
+            (Probe::Finds(Event::Delete), 0) => self.add_surplus(row, 1),
+            (Probe::Finds(Event::Update | Event::Echo), 0) if self.must_find(row) => self.reject(
+                &row.table,
+                "an action has deleted a row or changed its key before the source updated it",
+            )?,
+            (Probe::Finds(Event::Echo), 2..) if !self.has_changed_keys => {
+                self.reject(&row.table, "both keys of a key change have a row")?;
+            }
+            _ => {}
+        }
+        Ok(count)
+    }
+
+    /// Precedes a row of `transaction`, which may show that the previous one has ended.
+    pub(in crate::sink) fn enter(&mut self, transaction: Option<i64>) -> Result<(), Fault> {
+        if self.transaction != transaction {
+            self.finish()?;
+            let problems = std::mem::take(&mut self.problems);
+            *self = Self { transaction, problems, ..Self::default() };
+        }
+        Ok(())
+    }
+
+    /// Follows the last row of the transaction.
+    pub(in crate::sink) fn finish(&mut self) -> Result<(), Fault> {
+        let mut tables = std::mem::take(&mut self.surplus).into_values();
+        tables.find(|(_, surplus)| *surplus != 0).map_or(Ok(()), |(table, _)| {
+            self.reject(
+                &table,
+                "an action has changed keys before the source deleted or inserted a row",
+            )
+        })
+    }
+
+    fn reject(&mut self, table: &Table, reason: &str) -> Result<(), Fault> {
+        let name = &table.name;
+        if self.is_committed {
+            let message = format!(
+                "a source transaction continued after the sink had stopped waiting for it. In table \
+                 {name}, {reason}. Copy that table again, and those that refer to it"
+            );
+            self.problems.insert(format!("cascade {name}"), message);
+            return Ok(());
+        }
+        let error = Error::fatal(format!(
+            "the copy's referential actions would change other rows than the source's did: in table \
+             {name}, {reason}"
+        ));
+        Err(Fault { error, cause: Cause::WrongAction })
+    }
+
+    fn note_cascade(&mut self, row: &Row, may_be_move: bool) {
+        self.has_cascaded = true;
+        self.has_changed_keys |= row.table.dependencies.delete_changes_keys;
+        if may_be_move {
+            self.moved.insert(row.table.root(), Arc::clone(&row.table));
+        }
+    }
+
+    /// Takes the deletes from the parents of `row` for real ones. Returns whether there were any.
+    fn confirm_deletes(&mut self, row: &Row) -> bool {
+        self.moved.extract_if(.., |_, parent| row.table.refers_to(parent)).count() > 0
+    }
+
+    fn add_surplus(&mut self, row: &Row, count: i64) {
+        if self.may_be_displaced(row) {
+            let entry = self.surplus.entry(row.table.root());
+            entry.or_insert_with(|| (Arc::clone(&row.table), 0)).1 += count;
+        }
+    }
+
+    fn completes_move(&self, row: &Row) -> bool {
+        self.moved.contains_key(&row.table.root())
+    }
+
+    /// Whether an action may have given the row another key.
+    fn may_be_displaced(&self, row: &Row) -> bool {
+        self.has_changed_keys && has_inherited_key(row)
+    }
+
+    /// Whether an action may have removed the row from its key, and inserting it would not restore all.
+    fn must_find(&self, row: &Row) -> bool {
+        let Row { table, shape, .. } = row;
+        let is_restorable = !table.dependencies.has_delete_action
+            && shape.operation != Operation::Update
+            && table.columns_besides(&shape.columns).next().is_none();
+        self.may_be_displaced(row)
+            || self.has_cascaded && table.dependencies.is_deleted_by_cascade && !is_restorable
+    }
+}
+
+/// `None` unless the row has a streamed event of PostgreSQL, and is written by its key.
+fn event(row: &Row, records: &[SinkRecord]) -> Option<Event> {
+    row.transaction.filter(|_| row.shape.key_len > 0)?;
+    match (row.shape.operation, change::postgres_op(&records[row.record].record)?) {
+        (Operation::Insert, _) => None,
+        (Operation::ChangeKey, _) | (_, "u") => Some(Event::Update),
+        (_, "c") => Some(Event::Insert),
+        (_, "d") => Some(Event::Delete),
+        _ => None,
+    }
+}
+
+/// Whether writing `row` can cause an action that later events must verify.
+pub(in crate::sink) fn needs_verification(row: &Row, records: &[SinkRecord]) -> bool {
+    let is_delete = row.shape.operation == Operation::Delete;
+    (is_delete && row.table.dependencies.has_delete_action || may_change_keys(row))
+        && event(row, records).is_some_and(|event| event != Event::Insert)
+}
+
+/// Whether the `ON UPDATE` actions of `row` can change the keys of other rows.
+pub(super) fn may_change_keys(row: &Row) -> bool {
+    !row.table.dependencies.key_referrers.is_empty() && propagated(row).next().is_some()
+}
+
+/// The positions of the values that `row` may change, and whose change causes an action.
+pub(in crate::sink) fn propagated(row: &Row) -> impl Iterator<Item = usize> {
+    let (length, key) = (row.shape.columns.len(), row.shape.key_len);
+    let changed = match row.shape.operation {
+        Operation::ChangeKey => 0..length - key,
+        _ => key..length,
+    };
+    changed.filter(|at| is_among(row, *at, &row.table.dependencies.propagated))
+}
+
+/// Whether an action of a parent can change the key of `row`.
+pub(super) fn has_inherited_key(row: &Row) -> bool {
+    (0..row.shape.key_len).any(|at| is_among(row, at, &row.table.dependencies.inherited))
+}
+
+/// Whether `row` is a key change in only those columns that the actions of its parents set.
+fn follows_parent_key(row: &Row) -> bool {
+    let old = &row.values[row.values.len() - row.shape.key_len..];
+    let is_explained = |at: usize| {
+        row.values[at] == old[at] || is_among(row, at, &row.table.dependencies.inherited)
+    };
+    row.shape.operation == Operation::ChangeKey && (0..row.shape.key_len).all(is_explained)
+}
+
+fn is_among(row: &Row, position: usize, columns: &[String]) -> bool {
+    let column = row.table.columns.get_index(row.shape.columns[position]);
+    column.is_some_and(|(name, _)| columns.contains(name))
+}
+
+/// Whether writing `row` causes the `ON DELETE` actions of a row whose key has only changed. The other
+/// half of the key change may be missing, or a bad record.
+fn changes_key_by_delete(row: &Row, records: &[SinkRecord]) -> bool {
+    let found = &row.table.dependencies;
+    found.has_delete_action
+        && match row.shape.operation {
+            Operation::ChangeKey => row.has_fixed_key() || found.moves_by_delete,
+            Operation::Delete => change::delete_event(records, row.record)
+                .is_some_and(|delete| change::starts_key_change(&records[delete].record)),
+            _ => false,
+        }
+}
