@@ -1,6 +1,7 @@
 """Copies generated databases through topics while the worker is killed.
 
-Each case ends with equal tables, or with a status or a validation error that names the reason.
+Each case ends with equal tables, or with a status or a validation error that names the reason. The checks
+of `generated.cascades` need equal tables, and have their statements in cascades-SEED.sql.
 
     SEEDS=0-39    the cases to run, as a range or a list. A seed determines the schema, the configs and the
                   statements, which are in case-SEED.sql with KEEP=1. The timing of the kills varies.
@@ -11,6 +12,7 @@ import sys
 
 from checks import expect
 from database import Database
+from generated.cascades import actions_keep_generated_copies_equal, actions_of_bulk_statements_keep_copies_equal
 from generated.case import Rows, Suite
 from generated.schema import GENERATED, Alteration, Schema, Table
 from generated.sources import PostgresSourceCase, Template
@@ -126,4 +128,5 @@ class PostgresCase(PostgresSourceCase):
 
 if __name__ == "__main__":
     template = Template()
-    sys.exit(Suite(lambda seed, worker: PostgresCase(seed, worker, template), seeds="0-39", wave=20, rounds=3).run())
+    suite = Suite(lambda seed, worker: PostgresCase(seed, worker, template), seeds="0-39", wave=20, rounds=3)
+    sys.exit(suite.run(actions_keep_generated_copies_equal, actions_of_bulk_statements_keep_copies_equal))

@@ -258,8 +258,8 @@ class Suite:
         self.rounds = int(os.environ.get("FAULT_ROUNDS", rounds))
         self.cases: list[Case] = []
 
-    def run(self) -> int:
-        return run_suite([self.no_case_differs_silently, self.nine_in_ten_are_equal])
+    def run(self, *others: Callable[[], None]) -> int:
+        return run_suite([self.no_case_differs_silently, self.nine_in_ten_are_equal, *others])
 
     def inject_faults(self, worker: Worker) -> None:
         """Kills processes under load, and starts them again."""
