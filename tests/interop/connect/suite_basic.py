@@ -248,6 +248,20 @@ def a_first_snapshot_continues_without_a_rejected_table() -> None:
         source.await_copy(replica, "t", "id")
 
 
+def losses(name: str) -> list[str]:
+    return [it["message"] for it in WORKER.ok("GET", f"/connectors/{name}/problems")["problems"]]
+
+
+def dismiss_all(name: str) -> None:
+    ottla("connect", "problems", name, "--dismiss", "all", "--url", f"http://{WORKER.id}")
+
+
+def discard_repair(name: str) -> None:
+    """Dismisses the problem of a stalled repair, and waits for the one that replaces it."""
+    dismiss_all(name)
+    wait_for("the problem of the discarded repair", lambda: any("may be wrong" in it for it in losses(name)))
+
+
 def an_abandoned_repair_leaves_only_problems_that_can_be_dismissed() -> None:
     """a table is dropped or renamed after its repair has failed at its first row or a later one"""
     source, replica = Database(), Database("replica")
@@ -264,9 +278,6 @@ def an_abandoned_repair_leaves_only_problems_that_can_be_dismissed() -> None:
         offsets = [it["offset"] for it in WORKER.ok("GET", f"/connectors/{name}/offsets")["offsets"]]
         groups = [group for offset in offsets for group in json.loads(offset.get("ottla_repairs", "[]"))]
         return sum(entry["attempts"] for entry, tables in groups if table in tables)
-
-    def losses(name: str) -> list[str]:
-        return [it["message"] for it in WORKER.ok("GET", f"/connectors/{name}/problems")["problems"]]
 
     with (
         WORKER.connector("capture", source.cdc_config(AVRO | limited)) as capture,
@@ -285,12 +296,45 @@ def an_abandoned_repair_leaves_only_problems_that_can_be_dismissed() -> None:
             expect_true(f"copies of public.{table} may lack its changes since" in loss, loss)
         [stalled] = wait_for("the sink's problem", lambda: losses(copy))
         expect_true("the copy of public.u" in stalled and "public.t" not in trace(copy), trace(copy))
+        discard_repair(copy)
         for name in (capture, copy):
-            ottla("connect", "problems", name, "--dismiss", "all", "--url", f"http://{WORKER.id}")
+            dismiss_all(name)
             wait_for(f"no problem of {name}", lambda n=name: not trace(n))
         expect(replica.sql(staging), [(0,)], "the staging tables")
         expect(replica.sql("SELECT * FROM u"), [(1, "old")], "the copy of u")
         expect(replica.sql("SELECT * FROM t ORDER BY 1"), [(1,), (2,)], "the copy of t")
+
+
+def a_new_capture_recovers_from_an_abandoned_repair() -> None:
+    """a sink reports a deleted capture's repair while the next capture writes, and a resync ends the problems"""
+    source, replica = Database(), Database("replica")
+    source.sql("CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'old')")
+    source.sql("CREATE TABLE u (id int PRIMARY KEY, v text); INSERT INTO u VALUES (1, 'old')")
+    exact = AVRO | {"ottla.exact.copy": "true"}
+    staging = "SELECT count(*) FROM pg_tables WHERE tablename LIKE 'ottla_sink_progress_%'"
+
+    def write_until_stalled() -> bool:
+        source.sql("UPDATE t SET v = now() WHERE id = 1; UPDATE u SET v = now() WHERE id = 1")
+        return len(losses(copy)) == 2
+
+    def resync(table: str) -> None:
+        ottla("connect", "resync", capture, f"public.{table}", "--yes", "--url", f"http://{WORKER.id}")
+        source.await_copy(replica, table, "id, v")
+
+    with WORKER.connector("copy", replica.replica_config(source, ["t", "u"]) | AVRO) as copy:
+        with WORKER.connector("first", source.cdc_config(exact | {"producer.override.max.request.size": "100000"})):
+            for table in ("t", "u"):
+                source.await_copy(replica, table, "id")
+                source.sql(f"INSERT INTO {table} VALUES (2, repeat('x', 200000))")
+            wait_for("the staged rows", lambda: replica.sql(staging) == [(2,)])
+        with WORKER.connector("second", source.cdc_config(exact | {"slot.name": f"{source.name}_2"})) as capture:
+            wait_for("the sink's problems", write_until_stalled, period_s=1)
+            resync("t")
+            wait_for("only the problem of u", lambda: ["public.u" in it for it in losses(copy)] == [True])
+            discard_repair(copy)
+            resync("u")
+            wait_for("no problem", lambda: not WORKER.await_state(copy)["tasks"][0].get("trace"))
+            expect(replica.sql(staging), [(0,)], "the staging tables")
 
 
 def a_rejection_without_a_repair_fails_the_task() -> None:
@@ -650,6 +694,7 @@ CHECKS = [
     a_rejected_schema_stops_only_its_table,
     a_first_snapshot_continues_without_a_rejected_table,
     an_abandoned_repair_leaves_only_problems_that_can_be_dismissed,
+    a_new_capture_recovers_from_an_abandoned_repair,
     a_rejection_without_a_repair_fails_the_task,
     bad_records_fail_or_go_to_dead_letters,
     a_loss_needs_its_mode,

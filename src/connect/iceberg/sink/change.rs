@@ -31,6 +31,9 @@ pub(crate) struct Change<'a> {
     placeholder: Option<&'a Placeholder>,
     /// The fields that lack their values according to the capture's headers.
     unavailable: Vec<String>,
+    /// Whether it is a row of a snapshot of a whole table. False for a flattened row, because that looks
+    /// like a streamed change.
+    pub(super) is_snapshot_row: bool,
     /// Whether a snapshot will send its row again.
     pub(super) awaits_snapshot: bool,
     /// Whether it is an upsert only because `cdc-field` does not name the field with its operation.
@@ -115,6 +118,8 @@ impl Changes {
             && self.misses_operation(Typed::of(&value));
         let source = matches!(envelope, Some("c" | "u")).then(|| Typed::of(&value).field("source"));
         let source_time_ms = source.flatten().and_then(|it| it.field("ts_ms")?.value.as_i64());
+        let snapshot_mark = || Typed::of(&value).field("source")?.field("snapshot")?.value.as_str();
+        let is_snapshot_row = envelope == Some("r") && snapshot_mark() != Some("incremental");
         let (before, header);
         (before, record.value, header) = match (is_envelope, operation) {
             (true, Operation::Upsert) => {
@@ -134,6 +139,7 @@ impl Changes {
             before,
             is_envelope,
             is_key_change,
+            is_snapshot_row,
             may_be_delete,
             source_time_ms,
             relies_on_tombstones: self.is_native && !is_envelope,

@@ -163,7 +163,7 @@ impl Destination {
         self.mirror.as_ref().is_some_and(|Mirror { repair, .. }| {
             repair.state.has_ends()
                 || repair.state.complete().is_some()
-                || self.pending_rows > 0 && repair.is_stalled()
+                || repair.has_stalled_rows()
         })
     }
 

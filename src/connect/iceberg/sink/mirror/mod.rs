@@ -324,6 +324,9 @@ impl Mirror {
             self.observe(place.topic, place.source.topic_id, place.partition_count)?;
             self.topics.partitions.insert(place.topic.into(), place.partition_count);
         }
+        if change.is_snapshot_row {
+            self.repair.handle_snapshot_row();
+        }
         if self.is_unordered {
             self.suspects.add(UNKEYED, place, || {
                 "a topic has several partitions, and records without a key or with another key \
@@ -446,6 +449,7 @@ impl Mirror {
         history: &History,
         tolerates_errors: bool,
     ) -> Result<bool> {
+        self.repair.handle_commit();
         if self.batch.is_empty() {
             self.suspects.report();
             if !self.repair.state.has_ends() {

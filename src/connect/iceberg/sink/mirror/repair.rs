@@ -1,9 +1,13 @@
 //! A mirror's repair as its users see it: the problems that it shows, raises and resolves.
 //!
-//! No marker announces that a capture has abandoned a repair, so a user can discard one whose records
-//! have stopped. A dismissal applies only to the repair that it showed, and only until that continues.
+//! No marker announces that a capture has abandoned a repair, so a user can discard one whose snapshot
+//! has stopped. A capture holds a table's changes back until its `End`, so only markers and snapshot rows
+//! are progress. Other records may come from a later capture, and continue forever.
+//!
+//! Invariants: a dismissal applies only to the repair that it showed, and only until that continues. It
+//! discards staged records only after a lasting problem is durable.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use ottla_connect_api::{Error, History, Marker, Phase, Position, Report, Result};
 use tokio::time::Instant;
@@ -42,16 +46,24 @@ pub(in crate::sink) struct Repair {
     pub(in crate::sink) state: Repairs,
     writer: TableWriter,
     report: Report,
-    /// The argument of the last [`check_stall`](Self::check_stall).
-    handled: BTreeMap<i32, Option<i64>>,
+    /// Whether a marker or a snapshot's row has arrived since the last check for a stall.
+    has_progress: bool,
+    /// Whether a snapshot's row awaits a commit.
+    has_pending_snapshot: bool,
     /// When the repair last made progress in this task, or was reported as stalled.
     idle_since: Instant,
 }
 
 impl Repair {
     pub(super) fn new(writer: TableWriter, report: Report) -> Self {
-        let (handled, idle_since) = (BTreeMap::new(), Instant::now());
-        Self { state: Repairs::new(writer.clone()), writer, report, handled, idle_since }
+        Self {
+            state: Repairs::new(writer.clone()),
+            writer,
+            report,
+            has_progress: false,
+            has_pending_snapshot: false,
+            idle_since: Instant::now(),
+        }
     }
 
     fn progress_key(&self) -> String {
@@ -62,29 +74,37 @@ impl Repair {
         format!("stalled repair of {}", self.writer.table().name())
     }
 
-    /// Whether a repair is in progress, and its records have stopped.
-    pub(in crate::sink) fn is_stalled(&self) -> bool {
+    fn is_stalled(&self) -> bool {
         self.state.active_id().is_some() && self.idle_since.elapsed() >= STALL_TIMEOUT
     }
 
+    /// Whether the last rows of a stalled snapshot await a commit.
+    pub(in crate::sink) fn has_stalled_rows(&self) -> bool {
+        self.has_pending_snapshot && self.is_stalled()
+    }
+
+    pub(super) const fn handle_snapshot_row(&mut self) {
+        (self.has_progress, self.has_pending_snapshot) = (true, true);
+    }
+
+    pub(super) const fn handle_commit(&mut self) {
+        self.has_pending_snapshot = false;
+    }
+
     /// Raises or withdraws the problem of a stalled repair, and discards the repair after a dismissal.
-    /// `handled` has the task's partitions of `topic`, each with the offset after its last record.
+    /// `partitions` are the task's own of `topic`.
     pub(in crate::sink) async fn check_stall(
         &mut self,
         topic: &str,
-        handled: BTreeMap<i32, Option<i64>>,
-        has_pending_rows: bool,
+        partitions: &[i32],
         settings: &Settings,
+        history: &History,
     ) -> Result<()> {
         let Some(repair) = self.state.latest().filter(|it| it.is_active()) else { return Ok(()) };
         let (key, id, report) = (self.stall_key(), repair.id.to_string(), &self.report);
         let is_dismissed = report.is_accepted(&key, &id);
-        let is_awaited = handled.keys().any(|partition| repair.awaits(*partition));
-        let has_record = handled
-            .iter()
-            .any(|(partition, next)| *next > self.handled.get(partition).copied().flatten());
-        self.handled = handled;
-        if has_record {
+        let is_awaited = partitions.iter().any(|partition| repair.awaits(*partition));
+        if std::mem::take(&mut self.has_progress) {
             self.idle_since = Instant::now();
             if is_dismissed || report.is_stopped_at(&key) {
                 report.resolve_past_problem(&key);
@@ -92,10 +112,20 @@ impl Repair {
             return Ok(());
         }
         // Only staged rows are skipped. The next run would write any others to the table itself.
-        if has_pending_rows {
+        if self.has_pending_snapshot {
             return Ok(());
         }
         if is_dismissed {
+            // Nothing identifies a repair's own rows, so the staged ones may include a later capture's.
+            let cause = format!(
+                "it may be wrong, because a repair was discarded with all records that it had staged, \
+                 including any later changes. If a capture has the source table, give it \
+                 ottla.exact.copy=true, and run: {}",
+                settings.resync_command(topic)
+            );
+            let rows = format!("any row of topic '{topic}' that does not change again");
+            self.raise_unrepaired(&cause, &rows);
+            history.store_losses().await?;
             self.writer.skip_repair(repair).await?;
             report.resolve_past_problem(&key);
             return Err(Error::retriable("a repair was discarded, so the task restarts after it"));
@@ -104,11 +134,13 @@ impl Repair {
             // Another task may withdraw the problem, and then stall too.
             self.idle_since = Instant::now();
             let message = format!(
-                "table '{}' keeps its old rows, because a repair has stopped before its end in topic \
-                 '{topic}'. If the capture has a problem with the source table, correct it. If the \
-                 capture has finished the repair, run: {}. If the source table was dropped, renamed or \
-                 removed from the capture, no repair follows, and accepting that discards the staged rows",
+                "table '{}' receives no changes, because a repair in topic '{topic}' has not ended, and \
+                 the sink has recognized no row of its snapshot for {} s. If the capture is still \
+                 repairing the source table, wait, or correct its problem. Otherwise give that table's \
+                 present capture ottla.exact.copy=true, and run: {}. If no capture has the table, \
+                 accepting that discards all records that the repair has staged",
                 self.writer.table().name(),
+                STALL_TIMEOUT.as_secs(),
                 settings.resync_command(topic)
             );
             // Only this table waits, so the task continues.
@@ -126,7 +158,7 @@ impl Repair {
             self.report.resolve_past_problem(&self.stall_key());
         }
         let Some(repair) = self.state.latest().filter(|_| is_new) else { return Ok(None) };
-        self.idle_since = Instant::now();
+        (self.idle_since, self.has_pending_snapshot) = (Instant::now(), false);
         let message = format!(
             "table '{}' is being replaced with a new snapshot, and readers see its earlier rows \
              until that is complete",
@@ -145,6 +177,7 @@ impl Repair {
         settings: &Settings,
     ) -> Result<()> {
         let (&Marker { id, partitions, .. }, Place { source, topic, .. }) = (marker, place);
+        self.has_progress = true;
         let table = self.writer.metadata();
         let is_shared = self.writer.ledger(&table)?.is_shared(&table.properties, source.topic_id);
         let begin = Begin { id, partitions, source, next };
@@ -173,9 +206,13 @@ impl Repair {
             place.offset,
             source.partition
         );
-        Suspects::new(self.writer.table().name().to_string(), self.report.clone())
-            .raise(NO_REPAIR, &cause, &rows);
+        self.raise_unrepaired(&cause, &rows);
         Ok(())
+    }
+
+    fn raise_unrepaired(&self, cause: &str, rows: &str) {
+        Suspects::new(self.writer.table().name().to_string(), self.report.clone())
+            .raise(NO_REPAIR, cause, rows);
     }
 
     /// Replaces the table if every partition has passed the end of its repair.

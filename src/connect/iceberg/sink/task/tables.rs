@@ -306,12 +306,11 @@ impl Tables {
             Some(table) => {
                 let refreshed = table.refresh(&self.settings).await;
                 self.has_ended_repair |= !table.is_repairing();
-                let own = owned.iter().filter(|(partition, _)| *partition.topic == *topic);
-                let handled = own.map(|(it, owned)| (it.partition, owned.handled)).collect();
+                let own = owned.keys().filter(|partition| *partition.topic == *topic);
+                let own = Vec::from_iter(own.map(|it| it.partition));
                 match (refreshed, &mut table.mirror) {
                     (Ok(()), Some(Mirror { repair, .. })) => {
-                        let has_pending_rows = table.pending_rows > 0;
-                        repair.check_stall(topic, handled, has_pending_rows, &self.settings).await
+                        repair.check_stall(topic, &own, &self.settings, &self.history).await
                     }
                     (refreshed, _) => refreshed,
                 }

@@ -6,7 +6,8 @@
 //!
 //! Invariants: a task changes a repair's state or its staging table only while it holds that repair's
 //! lock. A marker takes effect before its offset is committed, so a crash or a failure repeats it. A
-//! repair deletes no rows from a table that has another writer.
+//! repair deletes no rows from a table that has another writer. Staged records are discarded only
+//! for a later repair, or after a lasting problem is durable.
 
 mod merge;
 mod publish;
@@ -160,7 +161,7 @@ impl Repairs {
             .filter(|known| source::belongs_to(source.as_ref(), &known.stored.source))
             .max_by_key(|known| known.stored.repair.last_begin(partition.partition));
         let Some(Known { stored, timer }) = latest else { return (Route::Copy, "") };
-        timer.iter().for_each(StallTimer::handle_record);
+        timer.iter().for_each(|timer| timer.handle_record(record));
         let route = stored.repair.route(partition.partition, *offset);
         let table = |topic| options.table_for(topic, source.as_ref()).ok();
         if route != Route::Copy
@@ -271,7 +272,7 @@ impl Repairs {
         unlock(stored.key(&to.progress), &to.client, result)
             .await
             .map_err(|error| error.context(&context))?;
-        self.remember(stored).handle_record();
+        self.remember(stored).handle_record(&consumed.record);
         Ok(())
     }
 
@@ -294,16 +295,16 @@ impl Repairs {
             false => Ok(None),
         };
         let failures = unlock(stored.key(&to.progress), &to.client, result).await?;
-        self.remember(stored).handle_record();
+        self.remember(stored);
         Ok(failures)
     }
 
-    /// Returns the repair's new timer.
+    /// Returns the repair's timer, which keeps running if it has one.
     fn remember(&mut self, stored: Stored) -> &StallTimer {
         let of_topic = self.by_topic.entry(stored.topic.as_str().into()).or_default();
-        let known =
-            of_topic.entry(stored.source.clone()).insert_entry(Known { stored, timer: None });
-        known.into_mut().timer.insert(StallTimer::new())
+        let timer = of_topic.remove(&stored.source).and_then(|known| known.timer);
+        let known = of_topic.entry(stored.source.clone()).or_insert(Known { stored, timer });
+        known.timer.get_or_insert_with(StallTimer::new)
     }
 }
 
@@ -354,13 +355,23 @@ async fn forget(
 /// Forgets an unfinished repair and its staged rows, unless another task has ended or superseded it.
 /// Later records go to the copy, and an `End` among them is reported as [missed](Effect::Missed).
 async fn discard(stored: &mut Stored, to: &Destination) -> Result<()> {
-    let Destination { client, progress, options, .. } = to;
+    let Destination { client, progress, options, problems, .. } = to;
     let dismissed = stored.repair.clone();
     lock(stored, to).await?;
     let discarded = async {
         if stored.repair != dismissed {
             return Ok(());
         }
+        // Nothing identifies a repair's own rows, so the staged ones may include a later capture's.
+        let message = format!(
+            "the copy of {} may be wrong, because a repair was discarded with all records that it had \
+             staged from topic '{}', including any later changes. If a capture has that table, give it \
+             ottla.exact.copy=true, and {}",
+            stored.source,
+            stored.topic,
+            source::resync(&stored.source)
+        );
+        problems.replace(Vec::new(), [(stored.problem("unrepaired"), message)].into()).await?;
         // After a crash in between, the dismissal still applies, so no staging table remains.
         match Scratch::new(stored, progress, options)?.drop_tables(client).await {
             Err(error @ Error::Retriable(_)) => return Err(error),

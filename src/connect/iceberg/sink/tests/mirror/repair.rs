@@ -286,7 +286,7 @@ async fn a_user_can_discard_a_repair_only_while_it_has_stalled() {
         assert_eq!(it.store_problems(&run.task), [""; 0]);
         wait(run, 30).await;
         wait(run, 3).await;
-        assert!(it.store_problems(&run.task)[0].contains("has stopped before its end"));
+        assert!(it.store_problems(&run.task)[0].contains("no row of its snapshot"));
         it.dismiss_problems();
         it.store_problems(&run.task);
     };
@@ -295,11 +295,12 @@ async fn a_user_can_discard_a_repair_only_while_it_has_stalled() {
     run.put([begin(1, 1), event("r", 2, "")]).await;
     stall_and_dismiss(&mut run).await;
 
-    // A further record voids the dismissal.
+    // A further row of the snapshot voids the dismissal.
     run.put([event("r", 3, "")]).await;
     stall_and_dismiss(&mut run).await;
     tokio::time::advance(Duration::from_secs(3)).await;
     assert!(matches!(run.task.put(Vec::new(), false).await, Err(Error::Retriable(_))));
+    assert_eq!(run.problems(), ["repair of db.t", "repair.db.t"]);
 
     let mut run = it.resume(OWN, 1).await;
     assert_eq!((run.next, it.live().await, run.problems()), (4, vec!["1".into()], vec![]));
@@ -307,4 +308,40 @@ async fn a_user_can_discard_a_repair_only_while_it_has_stalled() {
     assert_eq!(run.commit([event("c", 4, ""), end(1, 1)]).await, 6);
     assert_eq!(it.live().await, ["1", "4"]);
     assert_eq!(run.problems(), ["repair.db.t"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_topic_hides_no_abandoned_repair_and_a_discard_leaves_a_problem() {
+    let it = Fixture::new();
+    let mut run = it.run(OWN).await;
+    run.commit([event("c", 1, "")]).await;
+    run.put([begin(1, 1)]).await;
+    for id in 2..5 {
+        tokio::time::advance(Duration::from_secs(30)).await;
+        run.stage(partition(), [event("r", id, "")]).await;
+        assert_eq!(it.store_problems(&run.task), [""; 0]);
+    }
+
+    // A later capture's records neither delay the problem nor void its dismissal, even if they are pending.
+    let incremental = "{'after': {'id': 7}, 'source': {'snapshot': 'incremental'}, 'op': 'r'}";
+    tokio::time::advance(Duration::from_secs(30)).await;
+    run.put([
+        event("u", 5, ""),
+        record("{'id': 6}", "{'id': 6}"),
+        record("{'id': 7}", incremental),
+    ])
+    .await;
+    assert!(it.store_problems(&run.task)[0].contains("no row of its snapshot"));
+    it.dismiss_problems();
+    it.store_problems(&run.task);
+    run.put([event("u", 8, "")]).await;
+    tokio::time::advance(Duration::from_secs(3)).await;
+    assert!(matches!(run.task.put(Vec::new(), false).await, Err(Error::Retriable(_))));
+    let [problem] = &it.store_problems(&run.task)[..] else { panic!("expected one problem") };
+    assert!(problem.contains("may be wrong") && problem.contains("connect resync"), "{problem}");
+
+    let mut run = it.resume(OWN, 1).await;
+    assert_eq!((run.next, it.live().await), (5, vec!["1".into()]));
+    run.commit([begin(2, 1), event("r", 9, ""), end(2, 1)]).await;
+    assert_eq!((it.live().await, it.store_problems(&run.task)), (vec!["9".into()], vec![]));
 }

@@ -151,16 +151,53 @@ async fn the_copy_changes_at_the_last_end_and_keeps_what_a_user_has_added() {
     }
 }
 
+const STALLED: &str = "has recognized no row of its snapshot";
+
+async fn pass_stall_timeout() {
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(30)).await;
+    tokio::time::resume();
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_busy_topic_hides_no_abandoned_repair_and_a_discard_leaves_a_problem() {
+    let streamed = |id| change(id, "t", "u", id, &[("name", text("streamed"))]);
+    let flattened = |id| record(id, row([("id", int(id)), ("name", text("flattened"))]));
+    for db in databases("").await {
+        let mut owner = Owner::with_keys(&db, "collection.name.format=t", 0, 0).await;
+        owner.put([upsert(0, "old"), marker(1, Begin, 1)]).await;
+        for id in 1..3 {
+            pass_stall_timeout().await;
+            owner.put([upsert(id, "snapshot")]).await;
+            assert!(!owner.problems().contains(STALLED), "{}", owner.problems());
+        }
+
+        // A later capture's records neither delay the problem nor void its dismissal.
+        pass_stall_timeout().await;
+        owner.put([streamed(3), flattened(4), tombstone(1)]).await;
+        assert_contains(owner.problems(), STALLED);
+        owner.task.report.dismiss_all();
+        owner.put([streamed(5)]).await;
+        owner.put([streamed(6)]).await;
+        assert_eq!(db.sql(ROWS).await, ["0|old", "6|streamed"]);
+        assert!(!owner.problems().contains(STALLED), "{}", owner.problems());
+        assert_contains(owner.problems(), "the copy of t may be wrong");
+        assert_contains(owner.problems(), "ottla connect resync");
+
+        owner.put(repair(2, [upsert(7, "new")])).await;
+        assert_eq!((db.sql(ROWS).await, owner.problems()), (vec!["7|new".into()], String::new()));
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL and MySQL"]
 async fn a_user_can_discard_a_repair_only_while_it_has_stalled() {
     async fn stall(owner: &mut Owner) {
         owner.put([]).await;
-        tokio::time::pause();
-        tokio::time::advance(Duration::from_secs(30)).await;
-        tokio::time::resume();
+        pass_stall_timeout().await;
         owner.put([]).await;
-        assert_contains(owner.problems(), "has stopped before its end");
+        assert_contains(owner.problems(), STALLED);
     }
     for db in databases("").await {
         let (mut first, mut second) = (Owner::new(&db, 0).await, Owner::new(&db, 1).await);
@@ -168,7 +205,7 @@ async fn a_user_can_discard_a_repair_only_while_it_has_stalled() {
         second.put([marker(1, Begin, 2), marker(1, End, 2)]).await;
         assert!(!first.problems().contains("resync"), "{}", first.problems());
 
-        // A further record voids the dismissal.
+        // A further row of the snapshot voids the dismissal.
         stall(&mut first).await;
         first.task.report.dismiss_all();
         first.put([upsert(2, "staged")]).await;
@@ -183,6 +220,8 @@ async fn a_user_can_discard_a_repair_only_while_it_has_stalled() {
         first.task.report.dismiss_all();
         first.put([]).await;
         second.put([]).await;
+        assert_contains(first.problems(), "may be wrong");
+        first.task.report.dismiss_all();
         assert_eq!(first.problems() + &second.problems(), "");
         assert_eq!(scratch_tables(&db).await, [""; 0]);
         assert_eq!(db.sql(ROWS).await, ["0|old"]);
