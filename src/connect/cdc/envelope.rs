@@ -410,7 +410,8 @@ impl Output {
         source: Value,
         block: Value,
     ) {
-        let Event { op, key, before, after, header, own } = event;
+        let Event { op, key, before, after, header, mut own } = event;
+        own.extend(self.repairs.order_header(table).filter(|_| op != Op::Read));
         let now = |factor| Value::Int64(self.now_ms.saturating_mul(factor));
         let (now_ms, now_us, now_ns) = (now(1), now(1000), now(1_000_000));
         let code = self.operations[op as usize].clone();

@@ -12,6 +12,7 @@
 
 mod entry;
 mod offset;
+mod order;
 mod size;
 #[cfg(test)]
 mod tests;
@@ -25,7 +26,8 @@ use std::{
 };
 
 use ottla_connect_api::{
-    CHANGED_OFFSETS, Error, Marker, OutputTopics, Phase, Record, Report, Result, SourceOffset,
+    CHANGED_OFFSETS, Error, Header, Marker, OutputTopics, Phase, Record, Report, Result,
+    SourceOffset,
 };
 use ottla_core::base::Backoff;
 
@@ -260,6 +262,12 @@ impl Repairs {
     /// Whether the table's changes must go to [`spool`](Self::spool).
     pub(super) fn spools(&self, table: &str) -> bool {
         self.attempt.as_ref().is_some_and(|it| it.stage != Stage::Opened && it.table == table)
+    }
+
+    /// The header of a change of the table, if it is out of order with those of other tables.
+    pub(super) fn order_header(&self, table: &str) -> Option<Header> {
+        let withholds = || needs(&self.entries).any(|(_, need)| need.is_withheld);
+        self.spools(table).then(order::late).or_else(|| withholds().then(order::early))
     }
 
     /// Whether the offset must be stored even without records.
@@ -566,6 +574,9 @@ impl Repairs {
             rows.insert(0, attempt.marker(Phase::Begin));
         }
         rows.extend(is_complete.then(|| attempt.marker(Phase::End)));
+        if is_complete {
+            order::mark_last(attempt.spool.iter_mut());
+        }
         attempt.stage = if is_complete { Stage::Draining } else { Stage::Reading };
         rows
     }

@@ -453,6 +453,32 @@ fn the_spool_and_the_problems_are_bounded() {
     assert_eq!(output.records.len(), 2);
 }
 
+#[test]
+fn changes_are_marked_while_a_repair_reorders_them() {
+    let mut output = Output::new(settings(""), "mysql", Report::default());
+    output.repairs = start(&settings(""), None, 1);
+    let push = |output: &mut Output, table: &str, op| {
+        let change = Change::new(op, Data::default(), Value::Null, Value::Null);
+        let schema = Schema::new(Type::String).into();
+        output.push(table, &table.into(), &schema, change, Value::Null, Value::Null);
+    };
+    assert!(output.repairs.handle_gap("d.a", "of a test") && output.repairs.open("d.a", "d.a"));
+    push(&mut output, "d.b", Op::Create);
+    output.repairs.start();
+    for (table, op) in [("d.a", Op::Create), ("d.b", Op::Create), ("d.a", Op::Delete)] {
+        push(&mut output, table, op);
+    }
+    output.repairs.wrap(Vec::new(), Ok(true));
+    let spooled = output.repairs.drain(9);
+    output.records.extend(spooled);
+    push(&mut output, "d.b", Op::Create);
+    let marks = output.records.iter().map(|record| {
+        let header = record.headers.iter().find(|it| &*it.name == "__ottla.reordered");
+        header.and_then(|it| it.data.value.as_str()).unwrap_or_default()
+    });
+    assert_eq!(Vec::from_iter(marks), ["", "early", "late", "last", "late", ""]);
+}
+
 /// The fixture of the stored format. Later releases must read it.
 #[test]
 fn a_stored_hold_names_its_table_its_time_and_its_remedy() {
