@@ -12,7 +12,11 @@ import sys
 
 from checks import expect
 from database import Database
-from generated.cascades import actions_keep_generated_copies_equal, actions_of_bulk_statements_keep_copies_equal
+from generated.cascades import (
+    a_migration_under_writes_keeps_copies_equal,
+    actions_keep_generated_copies_equal,
+    actions_of_bulk_statements_keep_copies_equal,
+)
 from generated.case import Rows, Suite
 from generated.schema import GENERATED, Alteration, Schema, Table
 from generated.sources import PostgresSourceCase, Template
@@ -129,4 +133,5 @@ class PostgresCase(PostgresSourceCase):
 if __name__ == "__main__":
     template = Template()
     suite = Suite(lambda seed, worker: PostgresCase(seed, worker, template), seeds="0-39", wave=20, rounds=3)
-    sys.exit(suite.run(actions_keep_generated_copies_equal, actions_of_bulk_statements_keep_copies_equal))
+    actions = [actions_keep_generated_copies_equal, actions_of_bulk_statements_keep_copies_equal]
+    sys.exit(suite.run(*actions, a_migration_under_writes_keeps_copies_equal))

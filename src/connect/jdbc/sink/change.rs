@@ -294,6 +294,26 @@ pub(super) fn awaits_snapshot(record: &Record) -> bool {
         || snapshot_mark(record).is_some_and(|mark| !["false", "incremental"].contains(&mark))
 }
 
+/// How a repair has moved a change out of the source's order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reordered {
+    /// It has overtaken the changes of a withheld table.
+    Early,
+    /// It was withheld, so the changes of other tables have overtaken it.
+    Late,
+    /// The same, and its table has caught up with it.
+    Last,
+}
+
+pub(super) fn reordered(record: &Record) -> Option<Reordered> {
+    let header = record.headers.iter().find(|header| &*header.name == "__ottla.reordered")?;
+    Some(match header.data.value.as_str() {
+        Some("late") => Reordered::Late,
+        Some("last") => Reordered::Last,
+        _ => Reordered::Early,
+    })
+}
+
 /// Whether the record is a snapshot's row that can arrive inside a source transaction, as a repair's does.
 pub(super) fn is_interleaved_row(record: &Record) -> bool {
     postgres_op(record) == Some("r") && snapshot_mark(record) != Some("incremental")

@@ -46,6 +46,8 @@ pub(super) struct Inspector {
     truncated: BTreeSet<i64>,
     /// The table and the key of the last delete, which its tombstone repeats.
     last_delete: Option<(i64, Vec<Option<String>>)>,
+    /// Whether a repair had reordered the last row of a copy.
+    pub(super) was_reordered: bool,
 }
 
 impl Inspector {

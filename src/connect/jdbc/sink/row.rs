@@ -15,7 +15,7 @@ use super::{
 use crate::session::Dialect;
 
 /// What determines a statement's text. Columns are indexes into one description of the table.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Shape {
     pub(super) operation: Operation,
     /// The key's columns, then the others. A key change ends with the old key's.
@@ -37,6 +37,7 @@ pub(super) struct Shape {
     pub(super) checks_cascade: bool,
 }
 
+#[derive(Clone)]
 pub(super) struct Row {
     /// The index of its record.
     pub(super) record: usize,
@@ -50,6 +51,8 @@ pub(super) struct Row {
     pub(super) values: Vec<Option<String>>,
     /// Whether a value has a loss that the config allows.
     pub(super) is_lossy: bool,
+    /// Whether it is an update that may miss its row, if the row's delete follows in its transaction.
+    pub(super) may_be_deleted: bool,
 }
 
 impl Row {
@@ -155,7 +158,16 @@ impl Row {
             unchanged,
         };
         let transaction = change.transaction;
-        Ok(Self { record, first_record: record, transaction, table, shape, values, is_lossy })
+        Ok(Self {
+            record,
+            first_record: record,
+            transaction,
+            table,
+            shape,
+            values,
+            is_lossy,
+            may_be_deleted: false,
+        })
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -60,16 +60,19 @@ pub(super) fn probe<'a>(rows: &'a [&'a Row], probe: Probe, dialect: Dialect) -> 
         Operation::ChangeKey => equal(sql.own().end..shape.columns.len()),
         _ => new.clone(),
     };
+    let propagates_to = |referrers: &[String]| {
+        let is_same = dialect.choose("IS NOT DISTINCT FROM", "<=>");
+        let same = Vec::from_iter(actions::propagated(row).map(|at| compare(at, is_same)));
+        format!("{old} AND NOT ({}) AND ({})", same.join(" AND "), referrers.join(" OR "))
+    };
     let condition = match probe {
-        Probe::Forbidden | Probe::Cascades { .. } => {
+        Probe::Reordered if shape.operation != Operation::Delete => {
+            propagates_to(&found.update_referrers)
+        }
+        Probe::Forbidden | Probe::Reordered | Probe::Cascades { .. } => {
             format!("{old} AND ({})", found.referrers.join(" OR "))
         }
-        Probe::Propagates => {
-            let is_same = dialect.choose("IS NOT DISTINCT FROM", "<=>");
-            let same = Vec::from_iter(actions::propagated(row).map(|at| compare(at, is_same)));
-            let is_referenced = found.key_referrers.join(" OR ");
-            format!("{old} AND NOT ({}) AND ({is_referenced})", same.join(" AND "))
-        }
+        Probe::Propagates => propagates_to(&found.key_referrers),
         Probe::Finds(_) => format!("{old} OR {new}"),
         Probe::FollowsParent => "false".to_owned(),
     };

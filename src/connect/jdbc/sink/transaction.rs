@@ -9,7 +9,8 @@ use std::{slice, sync::Arc};
 use ottla_connect_api::{Error, Origin, Result, SinkOffsets};
 
 use super::{
-    batch, change,
+    batch,
+    change::{self, Reordered},
     counts::{check_existing, check_identities},
     findings::Findings,
     foreign_keys::{
@@ -22,6 +23,7 @@ use super::{
     statement::{self, Count, Statement},
     table::Table,
     writer::Writer,
+    writers::Writers,
 };
 use crate::session::{Cause, Dialect, Fault};
 
@@ -142,9 +144,11 @@ impl Writer<'_> {
             (key.clone(), format!("in the batch from offset {offset} of {partition}: {message}"))
         };
         self.problems.raise(findings.problems.iter().map(locate).collect()).await?;
+        findings.repaired.retain(|key| !findings.problems.contains_key(key));
         let report = &self.problems.report;
-        if rows.iter().any(|row| change::ends_snapshot(&records[row.record].record)) {
-            let tables = self.targets.names();
+        if self.may_complete_tables(rows) {
+            let mut tables = Writers::read(client, self.progress).await?.tables();
+            tables.extend(self.targets.names());
             findings.repaired.extend(integrity::review(client, catalog, &tables, report).await?);
         }
         self.progress.store(client, &offsets).await?;
@@ -167,9 +171,25 @@ impl Writer<'_> {
         }
         self.progress.set_stored(&offsets);
         findings.count(report);
-        findings.repaired.retain(|key| !findings.problems.contains_key(key));
+        if self.stage.is_none() {
+            self.inspector.was_reordered =
+                integrity::is_reordered(&rows[rows.len() - 1..], records);
+        }
         self.problems.resolve(findings.repaired).await?;
         Ok(None)
+    }
+
+    /// Whether the rows end a snapshot, or the changes that a repair has withheld. Those can end inside
+    /// a source transaction, so the first rows in order after them count too.
+    fn may_complete_tables(&self, rows: &[Row]) -> bool {
+        let mut records = rows.iter().map(|row| &self.records[row.record].record);
+        let is_in_order_again = self.stage.is_none()
+            && self.inspector.was_reordered
+            && !integrity::is_reordered(&rows[rows.len() - 1..], self.records);
+        is_in_order_again
+            || records.any(|record| {
+                change::ends_snapshot(record) || change::reordered(record) == Some(Reordered::Last)
+            })
     }
 
     /// Deferrable constraints are checked at the commit, because one statement of the source becomes

@@ -424,8 +424,10 @@ impl Writer<'_> {
                 let is_stuck = cause == Cause::ForeignKey
                     && first.transaction.is_some()
                     && (!may_hold || integrity::awaits_snapshot(rows, self.records));
-                // If errors are tolerated, a violation is a dead letter instead.
-                let is_stuck = is_stuck && !self.tolerates_errors;
+                // If errors are tolerated, a violation is a dead letter, unless a repair explains it.
+                let is_reordered = integrity::is_reordered(rows, self.records);
+                let is_stuck = is_stuck && (!self.tolerates_errors || is_reordered);
+                let mut must_pause = is_stuck && self.tolerates_errors;
                 // The user's triggers must not miss the rows.
                 let has_triggers = rows.iter().any(|row| row.table.dependencies.intercepts_writes);
                 let may_suspend = (is_stuck || is_action) && self.may_suspend().await?;
@@ -437,7 +439,10 @@ impl Writer<'_> {
                             Some(Abort::Rejected { cause: Cause::ForeignKey, .. }) => {
                                 may_hold = can_wait;
                             }
-                            Some(_) => {}
+                            Some(Abort::TableChanged) => {
+                                return Ok(Some(Stop::TableChanged(first.first_record)));
+                            }
+                            Some(_) => must_pause = false,
                         }
                     }
                 } else if is_stuck && self.options.dialect() == Dialect::Postgres {
@@ -447,11 +452,13 @@ impl Writer<'_> {
                     return Ok(Some(Stop::Incomplete(first.first_record)));
                 }
                 self.may_wait &= !pending.is_empty();
+                if must_pause {
+                    error = not_data(error);
+                }
                 if cause == Cause::WrongAction {
-                    let needs_grant = !may_suspend
-                        && !has_triggers
-                        && rest != Rest::Uncommitted
-                        && !self.uncommitted.is_open();
+                    let is_divided = rest == Rest::Uncommitted || self.uncommitted.is_open();
+                    let needs_grant =
+                        !may_suspend && !has_triggers && (is_reordered || !is_divided);
                     let error = integrity::suggest_for_action(&error, needs_grant, self.options);
                     self.state.failures.push((first.first_record, error));
                     break;
@@ -484,11 +491,10 @@ impl Writer<'_> {
         Ok(None)
     }
 
-    /// Writes rows with active foreign keys: in order, or else with their deletes postponed if they
-    /// are one source transaction.
+    /// Writes rows with active foreign keys, in order. If that fails and they are one source transaction,
+    /// postpones their deletes, or else leaves out the updates of rows that a cascade has deleted.
     async fn attempt(&mut self, rows: &[Row], is_one: bool, rest: Rest) -> Result<Option<Abort>> {
-        // With tolerated errors, a bad record must be found while it can still have a dead letter.
-        if rest == Rest::Held && rows.len() > held::MAX_TRIAL_ROWS && !self.tolerates_errors {
+        if rest == Rest::Held && rows.len() > held::MAX_TRIAL_ROWS {
             return Ok(Some(Abort::Unverified));
         }
         let abort = within(TIMEOUT, self.transact(rows, Checks::Database, rest)).await?;
@@ -502,16 +508,27 @@ impl Writer<'_> {
             cause,
             None | Some(Cause::DeleteAction | Cause::WrongAction | Cause::ForeignKey)
         );
-        if !is_one || !depends_on_order || !reorder::may_help(rows, self.records) {
+        if !is_one || !depends_on_order {
             return Ok(abort);
         }
-        Ok(match within(TIMEOUT, self.transact(rows, Checks::Reordered, rest)).await? {
-            // The action has hidden a bad record.
-            bad @ Some(Abort::Rejected { cause: Cause::Other, .. })
-                if cause == Some(Cause::WrongAction) =>
-            {
-                bad
+        if reorder::may_help(rows, self.records) {
+            match within(TIMEOUT, self.transact(rows, Checks::Reordered, rest)).await? {
+                None => return Ok(None),
+                // The action has hidden a bad record.
+                bad @ Some(Abort::Rejected { cause: Cause::Other, .. })
+                    if cause == Some(Cause::WrongAction) =>
+                {
+                    return Ok(bad);
+                }
+                Some(_) => {}
             }
+        }
+        let updating = matches!(cause, Some(Cause::WrongAction | Cause::ForeignKey))
+            .then(|| actions::without_inserts(rows, self.records, self.uncommitted.effects()));
+        let Some(rows) = updating.flatten() else { return Ok(abort) };
+        Ok(match within(TIMEOUT, self.transact(&rows, Checks::Database, rest)).await? {
+            // The violation is no bad record if the row's delete is still to come.
+            wait @ Some(Abort::Unverified) if cause == Some(Cause::ForeignKey) => wait,
             other => other.and(abort),
         })
     }

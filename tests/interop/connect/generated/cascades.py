@@ -302,3 +302,47 @@ def actions_of_bulk_statements_keep_copies_equal() -> None:
             expect([copy.pauses for copy in pipeline.copies], [1, 1], "pauses")
         finally:
             pipeline.remove()
+
+
+def a_migration_under_writes_keeps_copies_equal() -> None:
+    """children may overtake a table in repair, and one delete may reach a row by two actions"""
+    cascade = "ON DELETE CASCADE ON UPDATE CASCADE"
+    setup = f"""
+        CREATE TABLE cust (id integer PRIMARY KEY, email integer UNIQUE);
+        CREATE TABLE ord (id serial PRIMARY KEY, cust integer REFERENCES cust {cascade});
+        CREATE TABLE item (ord integer PRIMARY KEY REFERENCES ord {cascade});
+        CREATE TABLE cmt (id integer PRIMARY KEY, ord integer REFERENCES ord {cascade},
+                          author integer REFERENCES cust ON DELETE SET NULL ON UPDATE CASCADE);
+        CREATE INDEX ON ord (cust); CREATE INDEX ON cmt (ord);
+        INSERT INTO cust VALUES (1, 1), (2, 2), (3, 3);
+        INSERT INTO ord (cust) SELECT least(n, 3) FROM generate_series(1, {BULK_ROWS}) n;
+        INSERT INTO cmt SELECT id, id, cust FROM ord;
+        INSERT INTO ord (cust) SELECT 2 FROM generate_series(1, {BULK_ROWS})"""
+    with new_worker() as worker:
+        pipeline = Pipeline(worker, setup, ["cust", "ord", "item", "cmt"], {"errors.tolerance": "all"})
+        source, (unprivileged, privileged) = pipeline.source, pipeline.copies
+        try:
+            source.sql("DELETE FROM cust WHERE id = 1; INSERT INTO cust VALUES (9, 1)")
+            source.sql("DELETE FROM cust WHERE id = 3")
+            pipeline.compare(may_pause=False)
+            # The sinks do not own their tables.
+            for copy in pipeline.copies:
+                copy.database.sql("ALTER TABLE ord ADD made timestamptz")
+            source.sql("ALTER TABLE ord ADD made timestamptz DEFAULT now()")
+
+            def write_until_repaired() -> bool:
+                order = "INSERT INTO ord (cust) VALUES (2); INSERT INTO item VALUES (currval('ord_id_seq'))"
+                for _ in range(100):
+                    source.sql(order)
+                return not privileged.database.value("SELECT EXISTS (SELECT FROM ord WHERE made IS NULL)")
+
+            wait_for("the repair", write_until_repaired, STALL_SECONDS)
+            wait_for("the advice", lambda: "GRANT SET ON PARAMETER" in unprivileged.trace(), STALL_SECONDS)
+            unprivileged.database.sql(f"GRANT SET ON PARAMETER session_replication_role TO {unprivileged.name}")
+            source.sql("INSERT INTO round VALUES (0)")
+            for copy in pipeline.copies:
+                has_caught_up = "SELECT EXISTS (SELECT FROM round WHERE id = 0)"
+                wait_for("the copy", lambda c=copy: c.database.value(has_caught_up) and not c.trace(), STALL_SECONDS)
+            pipeline.compare(may_pause=False)
+        finally:
+            pipeline.remove()

@@ -5,16 +5,20 @@
 //! that they reach has a later event in the same transaction, which corrects its values. That is not
 //! enough if an action has deleted the row or changed its key, so [`Probe`]s check what those events find:
 //!
-//! - An update or a key change must find its row.
+//! - An update or a key change must find its row. An update [need not](without_inserts) if the row's
+//!   delete follows, as when one delete reaches a row by both `SET NULL` and `CASCADE`.
 //! - A key change may find the row under its new key. The old key may then belong to another row.
 //! - New keys do not change the number of rows, so as many deletes miss a row as inserts find one.
 //! - An insert into a partitioned table may complete a move, whose delete must not have reached a row.
+//!
+//! A repair takes events out of their transactions, so nothing can verify an action meanwhile.
 //!
 //! Invariant: once an action has reached a row, the rows commit only with the end of their source
 //! transaction. MySQL runs its actions row by row, as the copy does, so its events need no verification.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::Arc,
 };
 
@@ -23,7 +27,7 @@ use ottla_connect_api::{Error, SinkRecord, headers};
 use crate::{
     session::{Cause, Fault},
     sink::{
-        change,
+        change::{self, Reordered},
         options::Operation,
         problems::Found,
         row::Row,
@@ -31,6 +35,11 @@ use crate::{
         table::Table,
     },
 };
+
+/// The most rows of one transaction that an update has not found, and whose deletes are still to come.
+const MAX_AWAITED_DELETES: usize = 100_000;
+const MISSED_UPDATE: &str =
+    "an action has deleted a row or changed its key before the source updated it";
 
 /// A query that precedes the write of one row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +50,8 @@ pub(in crate::sink) enum Probe {
     Cascades { may_be_move: bool },
     /// Selects the row if its `ON UPDATE` actions could change the key of another.
     Propagates,
+    /// Selects a row that a repair has reordered if its actions would reach another, which they must not.
+    Reordered,
     /// Selects the rows with its key, and with a key change's old key.
     Finds(Event),
     /// Only marks the event of a child, which shows that the source's statement has ended.
@@ -80,6 +91,8 @@ pub(in crate::sink) struct Effects {
     inserted: BTreeSet<i64>,
     /// For each root, the deletes that found no row, less the inserts that found one.
     surplus: BTreeMap<i64, (Arc<Table>, i64)>,
+    /// The rows that an update has not found and that the source must still delete, by [`row_hash`].
+    awaited_deletes: BTreeMap<u64, Arc<Table>>,
     /// Whether the sink has stopped waiting for the transaction. A failed check is then a problem.
     is_committed: bool,
     pub(in crate::sink) problems: Found,
@@ -125,12 +138,15 @@ impl Effects {
         }
         let is_checked = match event {
             Event::Insert => self.may_be_displaced(row) || self.completes_move(row),
+            Event::Update if row.may_be_deleted => true,
             Event::Update => self.must_find(row) && !change::awaits_snapshot(record),
             Event::Echo | Event::Delete => self.may_be_displaced(row),
         };
         probes.extend(is_checked.then_some(Probe::Finds(event)));
         self.inserted.extend((event == Event::Insert).then(|| row.table.root()));
-        if is_active && event == Event::Delete && found.has_delete_action {
+        if is_active && has_unverifiable_action(row, event, change::reordered(record)) {
+            probes.push(Probe::Reordered);
+        } else if is_active && event == Event::Delete && found.has_delete_action {
             // Debezium does not mark the deletes of a partitioned table, so the copy's layout counts too.
             let may_be_move =
                 found.is_partition || record.headers.iter().any(headers::is_partitioned);
@@ -154,6 +170,11 @@ impl Effects {
         statement: &Statement<'_>,
         count: u64,
     ) -> Result<u64, Fault> {
+        if statement.count == Count::Deleted && !self.awaited_deletes.is_empty() {
+            for row in statement.rows.iter().filter(|row| row.transaction == self.transaction) {
+                self.awaited_deletes.remove(&row_hash(row));
+            }
+        }
         let Count::Probe(probe) = statement.count else { return Ok(count) };
         let row = statement.rows[0];
         self.enter(row.transaction)?;
@@ -162,6 +183,14 @@ impl Effects {
                 let message = "deleting the row would remove or change the rows that refer to it, by \
                                an ON DELETE action";
                 return Err(Fault { error: Error::data(message), cause: Cause::DeleteAction });
+            }
+            (Probe::Reordered, 1..) => {
+                let error = Error::fatal(format!(
+                    "the capture has withheld a table's changes for a repair, so the referential \
+                     actions of table {} could change rows that should stay",
+                    row.table.name
+                ));
+                return Err(Fault { error, cause: Cause::WrongAction });
             }
             (Probe::Cascades { may_be_move }, 1..) => self.note_cascade(row, may_be_move),
             (Probe::Propagates, 1..) => self.has_changed_keys = true,
@@ -173,10 +202,10 @@ impl Effects {
             )?,
             (Probe::Finds(Event::Insert), 1..) => self.add_surplus(row, -1),
             (Probe::Finds(Event::Delete), 0) => self.add_surplus(row, 1),
-            (Probe::Finds(Event::Update | Event::Echo), 0) if self.must_find(row) => self.reject(
-                &row.table,
-                "an action has deleted a row or changed its key before the source updated it",
-            )?,
+            (Probe::Finds(Event::Update), 0) if row.may_be_deleted => self.await_delete(row)?,
+            (Probe::Finds(Event::Update | Event::Echo), 0) if self.must_find(row) => {
+                self.reject(&row.table, MISSED_UPDATE)?;
+            }
             (Probe::Finds(Event::Echo), 2..) if !self.has_changed_keys => {
                 self.reject(&row.table, "both keys of a key change have a row")?;
             }
@@ -197,6 +226,9 @@ impl Effects {
 
     /// Follows the last row of the transaction.
     pub(in crate::sink) fn finish(&mut self) -> Result<(), Fault> {
+        if let Some((_, table)) = std::mem::take(&mut self.awaited_deletes).pop_first() {
+            self.reject(&table, MISSED_UPDATE)?;
+        }
         let mut tables = std::mem::take(&mut self.surplus).into_values();
         tables.find(|(_, surplus)| *surplus != 0).map_or(Ok(()), |(table, _)| {
             self.reject(
@@ -221,6 +253,17 @@ impl Effects {
              {name}, {reason}"
         ));
         Err(Fault { error, cause: Cause::WrongAction })
+    }
+
+    fn await_delete(&mut self, row: &Row) -> Result<(), Fault> {
+        if !self.has_cascaded
+            || self.may_be_displaced(row)
+            || self.awaited_deletes.len() >= MAX_AWAITED_DELETES
+        {
+            return self.reject(&row.table, MISSED_UPDATE);
+        }
+        self.awaited_deletes.insert(row_hash(row), Arc::clone(&row.table));
+        Ok(())
     }
 
     fn note_cascade(&mut self, row: &Row, may_be_move: bool) {
@@ -272,6 +315,49 @@ fn event(row: &Row, records: &[SinkRecord]) -> Option<Event> {
         (_, "c") => Some(Event::Insert),
         (_, "d") => Some(Event::Delete),
         _ => None,
+    }
+}
+
+fn row_hash(row: &Row) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (row.table.root(), row.key()).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Returns the rows of one source transaction with updates that insert no row which a cascade has
+/// deleted. The delete of such a row must follow instead. `None` if that makes no difference.
+pub(in crate::sink) fn without_inserts(
+    rows: &[Row],
+    records: &[SinkRecord],
+    effects: &Effects,
+) -> Option<Vec<Row>> {
+    let may_be_deleted = |row: &Row| {
+        row.table.dependencies.is_deleted_by_cascade
+            && matches!(row.shape.operation, Operation::Upsert | Operation::Update)
+            && event(row, records) == Some(Event::Update)
+    };
+    let may_cascade = effects.has_cascaded && effects.transaction == rows[0].transaction
+        || rows.iter().any(|row| needs_verification(row, records));
+    let convert = |row: &Row| {
+        let mut converted = Row { may_be_deleted: may_be_deleted(row), ..row.clone() };
+        if converted.may_be_deleted {
+            converted.shape.operation = Operation::Update;
+        }
+        converted
+    };
+    (may_cascade && rows.iter().any(may_be_deleted)).then(|| rows.iter().map(convert).collect())
+}
+
+/// A delete can cascade through the old rows of a withheld table. A withheld change can also reach
+/// rows that are newer than it.
+fn has_unverifiable_action(row: &Row, event: Event, reordered: Option<Reordered>) -> bool {
+    let found = &row.table.dependencies;
+    match (event, reordered) {
+        (Event::Delete, Some(_)) => found.has_delete_action,
+        (Event::Update | Event::Echo, Some(Reordered::Late | Reordered::Last)) => {
+            !found.update_referrers.is_empty() && propagated(row).next().is_some()
+        }
+        _ => false,
     }
 }
 

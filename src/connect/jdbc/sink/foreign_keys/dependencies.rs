@@ -124,6 +124,8 @@ pub(in crate::sink) struct Dependencies {
     /// For each `ON DELETE` action, the SQL condition that it reaches a row from the row `t`. It is
     /// `true` if the user cannot see all rows of the other table.
     pub(in crate::sink) referrers: Vec<String>,
+    /// The same for each `ON UPDATE` action.
+    pub(in crate::sink) update_referrers: Vec<String>,
     /// The same for each `ON UPDATE` action that can change a key or another unique value.
     pub(in crate::sink) key_referrers: Vec<String>,
     /// Whether an `ON DELETE SET DEFAULT` can do that.
@@ -203,6 +205,7 @@ impl Dependencies {
         let is_in_key = is_in_key == "true";
         self.referring_tables.extend(child.parse::<i64>());
         self.delete_changes_keys |= is_in_key && on_delete == "d";
+        self.update_referrers.extend(updates.then(|| condition.clone()));
         self.key_referrers.extend((is_in_key && updates).then(|| condition.clone()));
         self.referrers.extend(deletes.then_some(condition));
     }
@@ -230,6 +233,7 @@ impl Dependencies {
         self.actions.extend(on_delete.then(|| name.to_owned()));
         if let Some((columns, referrer, child)) = referenced {
             self.has_delete_action |= on_delete;
+            self.update_referrers.extend(on_update.then(|| referrer.clone()));
             self.key_referrers.extend(on_update.then(|| referrer.clone()));
             self.referrers.extend(on_delete.then_some(referrer));
             self.referring_tables.push(child);

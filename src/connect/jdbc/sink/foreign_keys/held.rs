@@ -13,7 +13,7 @@ use crate::sink::change;
 
 /// How long a record waits for the next one of its partition.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest source transaction that is held. Each `put` writes it again.
+/// The longest source transaction that is held. Each `put` converts it again.
 pub(in crate::sink) const MAX_RECORDS: usize = 10_000;
 /// The most rows that are written only to find out whether their transaction must be held.
 pub(in crate::sink) const MAX_TRIAL_ROWS: usize = 500;

@@ -4,7 +4,7 @@
 //! destination's foreign keys, as PostgreSQL's own replication does, and verify them afterwards.
 //!
 //! Invariants: such a transaction commits only if the suspended constraints hold, or if a snapshot
-//! is incomplete and a problem names the table.
+//! or a repair is incomplete and a problem names the table.
 
 use std::collections::BTreeSet;
 
@@ -156,9 +156,15 @@ pub(in crate::sink) fn how_to_disable(options: &Options) -> String {
     }
 }
 
-/// Whether a snapshot may still deliver the rows that these refer to.
+/// Whether a snapshot or a repair may still deliver the rows that these refer to.
 pub(in crate::sink) fn awaits_snapshot(rows: &[Row], records: &[SinkRecord]) -> bool {
-    rows.iter().any(|row| change::awaits_snapshot(&records[row.record].record))
+    is_reordered(rows, records)
+        || rows.iter().any(|row| change::awaits_snapshot(&records[row.record].record))
+}
+
+/// Whether a repair has taken these rows out of the source's order.
+pub(in crate::sink) fn is_reordered(rows: &[Row], records: &[SinkRecord]) -> bool {
+    rows.iter().any(|row| change::reordered(&records[row.record].record).is_some())
 }
 
 /// Returns whether rows that were written with suspended constraints may be committed.
@@ -209,7 +215,7 @@ pub(in crate::sink) fn suggest_grant(error: &Error, options: &Options) -> Error 
     Error::data(format!("{error}; if the source's rows are valid, {}", grant(options)))
 }
 
-/// After a snapshot, returns the problems of the `tables` whose foreign keys hold again.
+/// After a snapshot or a repair, returns the problems of the `tables` whose foreign keys hold again.
 pub(in crate::sink) async fn review(
     client: &Session,
     catalog: &Catalog,

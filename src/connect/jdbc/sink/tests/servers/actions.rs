@@ -4,7 +4,7 @@
 use ottla_connect_api::headers;
 
 use super::*;
-use crate::sink::foreign_keys::held::MAX_RECORDS;
+use crate::sink::foreign_keys::held::{MAX_RECORDS, MAX_TRIAL_ROWS};
 
 /// Two customers, each with an order that has a line.
 const ORDERS: &str = "CREATE TABLE pc (id int PRIMARY KEY); \
@@ -216,4 +216,140 @@ async fn a_new_column_does_not_commit_an_unverified_cascade() {
         let rows = "SELECT * FROM po WHERE id = 1; SELECT id FROM pl ORDER BY id";
         assert_eq!(db.sql(rows).await, ["1|2|new", "1", "2"]);
     }
+}
+
+/// The customer 1 has commented on its own order.
+const COMMENTS: &str = "CREATE TABLE cust (id int PRIMARY KEY, email int UNIQUE); \
+    CREATE TABLE ord (id int PRIMARY KEY, cust int, \
+        FOREIGN KEY (cust) REFERENCES cust (id) ON DELETE CASCADE); \
+    CREATE TABLE cmt (id int PRIMARY KEY, ord int, author int, \
+        FOREIGN KEY (ord) REFERENCES ord (id) ON DELETE CASCADE, \
+        FOREIGN KEY (author) REFERENCES cust (id) ON DELETE SET NULL); \
+    INSERT INTO cust VALUES (1, 1); INSERT INTO ord VALUES (1, 1); INSERT INTO cmt VALUES (1, 1, 1)";
+const COMMENT_ROWS: &str = "SELECT id FROM cust; SELECT id FROM ord; SELECT id FROM cmt";
+
+/// Deletes the customer 1, up to the `SET NULL` of its comment.
+fn anonymized() -> Vec<Record> {
+    let update = change(1, "cmt", "u", 1, &[("ord", int(1)), ("author", number(None))]);
+    vec![delete("cust", 1), delete("ord", 1), update]
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_delete_may_reach_a_row_by_both_set_null_and_cascade() {
+    // The unique value keeps the delete of the customer from being postponed.
+    let reuse = change(1, "cust", "c", 9, &[("email", int(1))]);
+    let rest = vec![delete("cmt", 1), reuse, change(2, "cust", "d", -1, &[])];
+    let long = MAX_RECORDS + 3;
+    for (padding, size, tolerates_errors) in
+        [(0, 9, false), (0, 1, false), (0, 1, true), (MAX_RECORDS, long, false)]
+    {
+        let records = [anonymized(), vec![tombstone(0); padding], rest.clone()].concat();
+        for (db, mut task) in tasks(COMMENTS).await {
+            put_in_parts(&mut task, records.clone(), size, tolerates_errors).await;
+            assert_eq!(db.sql(COMMENT_ROWS).await, ["9"]);
+            assert_eq!(problems(&task), "");
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn an_update_that_misses_its_row_is_not_dropped_without_its_delete() {
+    let records = [anonymized(), vec![tombstone(0); MAX_RECORDS]].concat();
+    let end = i64::try_from(records.len()).unwrap();
+    for (db, mut task) in tasks(COMMENTS).await {
+        put(&mut task, records.clone()).await;
+        let rest = numbered(end, [delete("cmt", 2), change(2, "cust", "d", -1, &[])]);
+        assert_eq!(task.put(rest, false).await, Ok(Vec::new()));
+        assert_contains(&task.take_failed_topics()[0].error, "before the source updated it");
+        assert_eq!(db.sql(COMMENT_ROWS).await, ["1", "1", "1"]);
+    }
+}
+
+fn reordered(value: &str, record: Record) -> Record {
+    let header = Header { name: "__ottla.reordered".into(), data: text(value) };
+    Record { headers: [record.headers.clone(), vec![header]].concat(), ..record }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_child_may_precede_the_parent_that_a_repair_withholds() {
+    let child = |id| reordered("early", change(id, "pl", "c", id, &[("oid_", int(id))]));
+    let parent = |value, id| reordered(value, change(id, "po", "c", id, &[("cid", int(1))]));
+    let closed = ottla_connect_api::loss_id(r#"unchecked "pl""#);
+    for tolerates_errors in [false, true] {
+        for (index, (db, mut task)) in tasks(ORDERS).await.into_iter().enumerate() {
+            let records = [child(3), child(4), parent("late", 3)];
+            let result = try_put(&mut task, records, tolerates_errors).await;
+            if index == 0 {
+                // Even if errors are tolerated, the topic pauses.
+                assert_eq!(result.is_err(), tolerates_errors);
+                let message = result.map_or_else(|it| it.to_string(), |it| it[0].1.clone());
+                assert_contains(message, "GRANT SET ON PARAMETER");
+                assert_eq!(db.sql(ORDER_ROWS).await, UNTOUCHED);
+                continue;
+            }
+            assert_eq!(result, Ok(Vec::new()));
+            assert_contains(problems(&task), "may violate a foreign key");
+            assert_eq!(db.sql("SELECT id FROM pl ORDER BY id").await, ["1", "2", "3", "4"]);
+        }
+        let db = Fixture::new(ORDERS).await;
+        let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+        put(&mut task, [child(3), child(4)]).await;
+        task.report.follow(&task.report);
+        for (offset, record) in [(2, parent("late", 3)), (3, parent("last", 4))] {
+            let result = task.put(numbered(offset, [record]), tolerates_errors).await;
+            assert_eq!(result, Ok(Vec::new()));
+            assert_eq!(task.report.take_loss_changes().resolved.contains(&closed), offset == 3);
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn no_action_reaches_a_row_while_a_repair_reorders_the_events() {
+    let late = |record| reordered("late", record);
+    let renumbered = moved(delete("pc", 1), change(1, "pc", "c", 5, &[])).map(late);
+    // The order 1 is newer than the withheld events of its customer's key.
+    let reused = || late(change(2, "pc", "c", 1, &[]));
+    let cases: [(Vec<_>, &[&str]); 3] = [
+        (
+            vec![reordered("early", delete("pc", 1)), next_transaction(), late(reparented())],
+            &REPARENTED,
+        ),
+        (vec![late(delete("pc", 1)), reused()], &UNTOUCHED),
+        ([&renumbered[..], &[reused()]].concat(), &["1", "2", "5", "1|1", "2|2", "1|1", "2|2"]),
+    ];
+    for (records, expected) in cases {
+        for (index, (db, mut task)) in tasks(ORDERS).await.into_iter().enumerate() {
+            let result = try_put(&mut task, records.clone(), true).await;
+            if index == 0 {
+                assert_contains(result.unwrap_err(), "GRANT SET ON PARAMETER");
+                assert_eq!(db.sql(ORDER_ROWS).await, UNTOUCHED);
+            } else {
+                assert_eq!(result, Ok(Vec::new()));
+                assert_eq!(db.sql(ORDER_ROWS).await, expected);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_held_cascade_is_written_once_if_errors_are_tolerated() {
+    // A rollback does not reset the sequence.
+    let counter = "CREATE SEQUENCE writes;
+        CREATE FUNCTION count_write() RETURNS trigger LANGUAGE plpgsql
+            AS $$BEGIN PERFORM nextval('writes'); RETURN OLD; END$$;
+        CREATE TRIGGER counted BEFORE DELETE ON pc FOR EACH ROW EXECUTE FUNCTION count_write()";
+    let db = Fixture::new(&format!("{ORDERS}; {counter}")).await;
+    let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+    let size = MAX_TRIAL_ROWS + 1;
+    let lines = vec![delete("pl", 1); 3 * size];
+    let records = [vec![delete("pc", 1), delete("po", 1)], lines, vec![next_transaction()]];
+    put_in_parts(&mut task, records.concat(), size, true).await;
+    time_out(&mut task).await;
+    assert_eq!(db.sql(ORDER_ROWS).await, ["2", "2|2", "2|2"]);
+    assert_eq!(db.sql("SELECT last_value FROM writes").await, ["1"]);
 }
