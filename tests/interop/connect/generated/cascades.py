@@ -304,6 +304,32 @@ def actions_of_bulk_statements_keep_copies_equal() -> None:
             pipeline.remove()
 
 
+def pauses_at_migration(pipeline: Pipeline, number: int) -> bool:
+    """Causes a repair of `ord` under writes. Returns whether the copy without the privilege then asks for it."""
+    source, (unprivileged, privileged) = pipeline.source, pipeline.copies
+    # The sinks do not own their tables.
+    for copy in pipeline.copies:
+        copy.database.sql(f"ALTER TABLE ord ADD made{number} timestamptz")
+    with source.connect() as session:
+
+        def write_until_repaired() -> bool:
+            order = "INSERT INTO ord (cust) VALUES (2); INSERT INTO item VALUES (currval('ord_id_seq'))"
+            for _ in range(20):
+                session.execute(order, prepare=False)
+            return not privileged.database.value(f"SELECT EXISTS (SELECT FROM ord WHERE made{number} IS NULL)")
+
+        session.execute(f"ALTER TABLE ord ADD made{number} timestamptz DEFAULT now()")
+        wait_for("the repair", write_until_repaired, STALL_SECONDS)
+        session.execute(f"INSERT INTO round VALUES (-{number})")
+
+    def has_advice() -> bool:
+        return "GRANT SET ON PARAMETER" in unprivileged.trace()
+
+    has_caught_up = f"SELECT EXISTS (SELECT FROM round WHERE id = -{number})"
+    wait_for("the copy or advice", lambda: unprivileged.database.value(has_caught_up) or has_advice(), STALL_SECONDS)
+    return has_advice()
+
+
 def a_migration_under_writes_keeps_copies_equal() -> None:
     """children may overtake a table in repair, and one delete may reach a row by two actions"""
     cascade = "ON DELETE CASCADE ON UPDATE CASCADE"
@@ -320,28 +346,17 @@ def a_migration_under_writes_keeps_copies_equal() -> None:
         INSERT INTO ord (cust) SELECT 2 FROM generate_series(1, {BULK_ROWS})"""
     with new_worker() as worker:
         pipeline = Pipeline(worker, setup, ["cust", "ord", "item", "cmt"], {"errors.tolerance": "all"})
-        source, (unprivileged, privileged) = pipeline.source, pipeline.copies
+        source, unprivileged = pipeline.source, pipeline.copies[0]
         try:
             source.sql("DELETE FROM cust WHERE id = 1; INSERT INTO cust VALUES (9, 1)")
             source.sql("DELETE FROM cust WHERE id = 3")
             pipeline.compare(may_pause=False)
-            # The sinks do not own their tables.
-            for copy in pipeline.copies:
-                copy.database.sql("ALTER TABLE ord ADD made timestamptz")
-            source.sql("ALTER TABLE ord ADD made timestamptz DEFAULT now()")
-
-            def write_until_repaired() -> bool:
-                order = "INSERT INTO ord (cust) VALUES (2); INSERT INTO item VALUES (currval('ord_id_seq'))"
-                for _ in range(100):
-                    source.sql(order)
-                return not privileged.database.value("SELECT EXISTS (SELECT FROM ord WHERE made IS NULL)")
-
-            wait_for("the repair", write_until_repaired, STALL_SECONDS)
-            wait_for("the advice", lambda: "GRANT SET ON PARAMETER" in unprivileged.trace(), STALL_SECONDS)
+            # A short snapshot can end before the stream has delivered any write, so one migration may not do.
+            expect_true(any(pauses_at_migration(pipeline, number) for number in range(1, 6)), "no child came first")
             unprivileged.database.sql(f"GRANT SET ON PARAMETER session_replication_role TO {unprivileged.name}")
             source.sql("INSERT INTO round VALUES (0)")
+            has_caught_up = "SELECT EXISTS (SELECT FROM round WHERE id = 0)"
             for copy in pipeline.copies:
-                has_caught_up = "SELECT EXISTS (SELECT FROM round WHERE id = 0)"
                 wait_for("the copy", lambda c=copy: c.database.value(has_caught_up) and not c.trace(), STALL_SECONDS)
             pipeline.compare(may_pause=False)
         finally:
