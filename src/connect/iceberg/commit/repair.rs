@@ -87,6 +87,11 @@ impl Repair {
         self.is_active() && partition < self.partitions && !self.begins.contains_key(&partition)
     }
 
+    /// Whether it is in progress, and some partition has not passed its `Begin`.
+    pub(crate) fn lacks_begin(&self) -> bool {
+        (0..self.partitions).any(|partition| self.supersedes(partition))
+    }
+
     /// Whether it is a later state of `earlier`, or a later repair.
     pub(crate) fn continues(&self, earlier: &Self) -> bool {
         let has_begins = earlier.begins.keys().all(|it| self.begins.contains_key(it));

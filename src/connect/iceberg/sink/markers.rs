@@ -1,7 +1,8 @@
 //! The repair markers that a task has received for a table that is not open. No I/O.
 //!
 //! Only a row can create a table, so the markers of a missing one wait here. The group's offsets stay
-//! before them.
+//! before them. They supersede no record, because only a repair in a table's ledger can be reported as
+//! stalled, or discarded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,12 +36,10 @@ impl WaitingMarkers {
         self.0.keys().cloned().collect()
     }
 
-    /// Whether the partition's records precede its `Begin`.
-    pub(super) fn supersede(&self, partition: &Partition) -> bool {
-        self.0.get(&*partition.topic).is_some_and(|markers| {
-            markers.iter().all(|(origin, marker)| {
-                origin.partition != *partition && partition.partition < marker.partitions
-            })
+    /// Whether the partition's current records belong to the waiting repair, or follow it.
+    pub(super) fn has_begun(&self, topic: &str, partition: i32) -> bool {
+        self.0.get(topic).into_iter().flatten().any(|(origin, marker)| {
+            origin.partition.partition == partition || partition >= marker.partitions
         })
     }
 

@@ -103,7 +103,9 @@ impl Repair {
         let Some(repair) = self.state.latest().filter(|it| it.is_active()) else { return Ok(()) };
         let (key, id, report) = (self.stall_key(), repair.id.to_string(), &self.report);
         let is_dismissed = report.is_accepted(&key, &id);
-        let is_awaited = partitions.iter().any(|partition| repair.awaits(*partition));
+        // The owner of a partition without a `Begin` may not know of the repair, and so report nothing.
+        let is_awaited =
+            repair.lacks_begin() || partitions.iter().any(|partition| repair.awaits(*partition));
         if std::mem::take(&mut self.has_progress) {
             self.idle_since = Instant::now();
             if is_dismissed || report.is_stopped_at(&key) {

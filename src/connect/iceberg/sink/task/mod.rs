@@ -264,7 +264,6 @@ impl Task {
                     self.count_pending();
                     marked.map(|()| false)
                 }
-                None if self.tables.markers.supersede(&origin.partition) => Ok(false),
                 None => self.write(place, derived_table, record, &settings).await,
             };
             let is_pending = match written {
@@ -362,8 +361,7 @@ impl Task {
             input.ignored.clear();
             let position = match self.tables.open.get_index_of(name) {
                 None => {
-                    Box::pin(self.tables.discover(name, place.topic, &mut input, &self.owned))
-                        .await?
+                    Box::pin(self.tables.discover(name, place, &mut input, &self.owned)).await?
                 }
                 known => known,
             };

@@ -23,7 +23,7 @@ use crate::{
         dropped::DroppedTables,
         envelope::Input,
         markers::WaitingMarkers,
-        mirror::{self, Mirror},
+        mirror::{self, Mirror, Place},
         settings::Settings,
     },
 };
@@ -169,9 +169,10 @@ impl Tables {
         &mut self,
         name: &str,
         topic: Option<&str>,
-        input: Option<&mut Input<'_>>,
+        record: Option<(Place<'_>, &mut Input<'_>)>,
         owned: &OwnedPartitions,
     ) -> Result<Option<usize>> {
+        let (place, input) = record.unzip();
         let (catalog, settings) = (&self.catalog, &*self.settings.clone());
         let topic = topic.filter(|_| settings.has_own_tables());
         let derived_from = topic.filter(|topic| settings.derived_table(topic).is_some());
@@ -191,7 +192,11 @@ impl Tables {
             }
             loaded => loaded.map_err(|failure| never_data(failure.error))?,
         };
-        let is_repair = topic.is_some_and(|topic| self.markers.has(topic));
+        // A row from before its partition's `Begin` would give a dropped table its former schema.
+        let is_repair = topic.is_some_and(|topic| match place {
+            Some(place) => self.markers.has_begun(topic, place.source.partition),
+            None => self.markers.has(topic),
+        });
         let gap = self.dropped.gap((name, loaded.as_ref()), pinned, settings);
         if let Some(gap) = gap.filter(|_| !is_repair) {
             match topic.filter(|_| settings.replaces_tables()) {
@@ -248,7 +253,7 @@ impl Tables {
     pub(super) async fn discover(
         &mut self,
         name: &str,
-        topic: &str,
+        place: Place<'_>,
         input: &mut Input<'_>,
         owned: &OwnedPartitions,
     ) -> Result<Option<usize>> {
@@ -258,8 +263,8 @@ impl Tables {
         if self.missing.contains(name) {
             return Ok(None);
         }
-        let position =
-            self.load(name, Some(topic), Some(input), owned).await.map_err(in_table(name))?;
+        let loaded = self.load(name, Some(place.topic), Some((place, input)), owned).await;
+        let position = loaded.map_err(in_table(name))?;
         // After a delete that finds no table, the next row may still create it.
         let stays_missing = position.is_none() && !self.settings.creates_tables;
         self.missing.extend(stays_missing.then(|| name.to_owned()));

@@ -1,8 +1,11 @@
 //! A repair replaces a table in one commit. The simulation has faults and upkeep.
 
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
+
 use super::*;
 
 const PROGRESS: &str = "repair of db.t";
+const STALLED: &str = "has not ended";
 
 fn with_key(key: &str, row: &str) -> Record {
     record(key, &format!("{{'before': null, 'after': {row}, 'source': {{}}, 'op': 'r'}}"))
@@ -33,6 +36,22 @@ impl Fixture {
         let mut task = self.task(OWN, self.log.history());
         let starts = task.open(&[(second(), committed)]).await.unwrap();
         Run { task, next: starts.get(&second()).copied().unwrap_or(0) }
+    }
+
+    /// A task that owns partitions 0 and 1.
+    async fn run_both(&self, committed: Option<i64>) -> Run {
+        let mut task = self.task(OWN, self.log.history());
+        task.open(&[(partition(), committed), (second(), committed)]).await.unwrap();
+        Run { task, next: committed.unwrap_or(0) }
+    }
+
+    /// Lets a task poll until it could have reported a stall. Returns the open problems.
+    async fn await_stall(&self, run: &mut Run) -> String {
+        for _ in 0..2 {
+            tokio::time::advance(Duration::from_secs(30)).await;
+            run.put([]).await;
+        }
+        self.store_problems(&run.task).concat()
     }
 
     fn drop_table(&self) {
@@ -344,4 +363,168 @@ async fn a_busy_topic_hides_no_abandoned_repair_and_a_discard_leaves_a_problem()
     assert_eq!((run.next, it.live().await), (5, vec!["1".into()]));
     run.commit([begin(2, 1), event("r", 9, ""), end(2, 1)]).await;
     assert_eq!((it.live().await, it.store_problems(&run.task)), (vec!["9".into()], vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partition_without_a_begin_is_not_skipped_silently_while_the_table_is_missing() {
+    let it = Fixture::new();
+    let mut run = it.run_both(None).await;
+    run.put([begin(1, 2)]).await;
+    assert_eq!(run.stage(second(), [event("c", 1, "")]).await, None);
+    assert!(it.await_stall(&mut run).await.contains(STALLED));
+
+    it.dismiss_problems();
+    it.store_problems(&run.task);
+    tokio::time::advance(Duration::from_secs(3)).await;
+    assert!(matches!(run.task.put(Vec::new(), false).await, Err(Error::Retriable(_))));
+    let mut run = it.second_run(None).await;
+    assert_eq!(run.stage(second(), [event("c", 1, "")]).await, Some(1));
+    assert_eq!(it.live().await, ["1"]);
+}
+
+#[tokio::test]
+async fn a_row_before_its_partitions_begin_does_not_create_a_dropped_table() {
+    let it = Fixture::new();
+    it.run(OWN).await.commit([event("c", 1, "")]).await;
+    it.drop_table();
+    let mut run = it.run_both(Some(1)).await;
+    run.put([begin(1, 2)]).await;
+    run.put_in(second(), [event("c", 3, "'former': 1")]).await;
+    assert_eq!(run.task.take_failed_topics().len(), 1);
+    assert!(it.store_problems(&run.task).concat().contains("was dropped"));
+
+    // The runtime resumes each partition at its `Begin`.
+    let mut run = it.run_both(Some(1)).await;
+    run.put([begin(1, 2), end(1, 2)]).await;
+    run.stage(second(), [begin(1, 2), event("r", 3, ""), end(1, 2)]).await;
+    assert_eq!((it.live().await, it.store_problems(&run.task)), (vec!["3".into()], vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_past_its_end_reports_a_stall_only_if_another_partition_lacks_its_begin() {
+    let it = Fixture::new();
+    let mut first = it.run(OWN).await;
+    first.commit([event("c", 0, "")]).await;
+    let mut other = it.second_run(None).await;
+    first.stage(partition(), [begin(1, 2), end(1, 2), event("c", 2, "")]).await;
+    assert!(it.await_stall(&mut first).await.contains(STALLED));
+
+    // The other task learns of the problem, and withdraws it at its `Begin`.
+    it.store_problems(&other.task);
+    other.stage(second(), [begin(1, 2)]).await;
+    assert!(!it.store_problems(&other.task).concat().contains(STALLED));
+    it.store_problems(&first.task);
+    assert!(!it.await_stall(&mut first).await.contains(STALLED));
+}
+
+/// The tasks of a topic with two partitions, and their group's offsets.
+struct Group {
+    fixture: Fixture,
+    task_count: usize,
+    tasks: Vec<Task>,
+    consumed: SinkOffsets,
+    committed: SinkOffsets,
+}
+
+impl Group {
+    fn new(task_count: usize) -> Self {
+        let (tasks, consumed, committed) = Default::default();
+        Self { fixture: Fixture::new(), task_count, tasks, consumed, committed }
+    }
+
+    fn owner(&self, partition: &Partition) -> usize {
+        usize::from(self.task_count > 1 && *partition == second())
+    }
+
+    async fn restart(&mut self) {
+        self.tasks.clear();
+        self.consumed = [(partition(), 0), (second(), 0)].into();
+        for index in 0..self.task_count {
+            let own = self.consumed.keys().filter(|it| self.owner(it) == index);
+            let own = Vec::from_iter(own.map(|it| (it.clone(), self.committed.get(it).copied())));
+            let mut task = self.fixture.task(OWN, self.fixture.log.history());
+            self.consumed.extend(task.open(&own).await.unwrap());
+            self.tasks.push(task);
+        }
+    }
+
+    /// The next record of each partition that has one.
+    fn unread(&self, logs: &[Vec<Record>; 2]) -> Vec<SinkRecord> {
+        let next = |((partition, &offset), log): ((&Partition, &i64), &Vec<Record>)| {
+            let record = log.get(offset as usize)?.clone();
+            Some(SinkRecord { origin: Origin { partition: partition.clone(), offset }, record })
+        };
+        self.consumed.iter().zip(logs).filter_map(next).collect()
+    }
+
+    async fn put(&mut self, record: SinkRecord) {
+        let owner = self.owner(&record.origin.partition);
+        self.consumed.insert(record.origin.partition.clone(), record.origin.offset + 1);
+        assert!(self.tasks[owner].put(vec![record], false).await.unwrap().is_empty());
+    }
+
+    /// Lets each task poll and commit. Returns the open problems.
+    async fn commit(&mut self) -> String {
+        let mut problems = Vec::new();
+        for task in &mut self.tasks {
+            task.put(Vec::new(), false).await.unwrap();
+            task.expect_last_commit();
+            self.committed.extend(task.pre_commit(&self.consumed).await.unwrap());
+            assert_eq!(task.take_failed_topics(), []);
+            problems = self.fixture.store_problems(task);
+        }
+        problems.concat()
+    }
+}
+
+/// A seed's bits select the case. Its generator selects the order of reads, the commits and the restarts.
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_repair_is_superseded_or_reported() {
+    for seed in 0..128_u64 {
+        let [has_table, has_two_tasks, has_row, has_end, has_both_begins, is_second, is_repeated] =
+            std::array::from_fn(|bit| (seed >> bit) & 1 == 1);
+        let mut random = SmallRng::seed_from_u64(seed);
+        let mut group = Group::new(1 + usize::from(has_two_tasks));
+        let mut logs = [Vec::from_iter(has_table.then(|| event("c", 0, ""))), Vec::new()];
+        group.restart().await;
+        for record in group.unread(&logs) {
+            group.put(record).await;
+            group.commit().await;
+        }
+
+        logs[0].push(begin(1, 2));
+        logs[0].extend(has_row.then(|| event("r", 2, "")));
+        logs[0].extend(has_end.then(|| end(1, 2)));
+        logs[1].extend(has_both_begins.then(|| begin(1, 2)));
+        // A later capture writes this change.
+        logs[usize::from(is_second)].push(event("c", 4 + i64::from(is_second), ""));
+        for (log, id) in logs.iter_mut().zip([6, 7]).filter(|_| is_repeated) {
+            log.extend([begin(2, 2), event("r", id, ""), end(2, 2)]);
+        }
+        loop {
+            let mut unread = group.unread(&logs);
+            if unread.is_empty() {
+                break;
+            }
+            group.put(unread.swap_remove(random.random_range(0..unread.len()))).await;
+            if random.random_ratio(1, 3) {
+                group.commit().await;
+            }
+            if random.random_ratio(1, 6) {
+                group.restart().await;
+            }
+        }
+
+        let mut problems = String::new();
+        for _ in 0..4 {
+            tokio::time::advance(Duration::from_secs(30)).await;
+            problems = group.commit().await;
+        }
+        if is_repeated {
+            assert_eq!(group.fixture.live().await, ["6", "7"], "seed {seed}");
+            assert_eq!((&*problems, &group.committed), ("", &group.consumed), "seed {seed}");
+        } else {
+            assert!(problems.contains(STALLED), "seed {seed}: {problems}");
+        }
+    }
 }
