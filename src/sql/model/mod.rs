@@ -27,7 +27,7 @@ pub(crate) use evaluate::{
 };
 pub(crate) use event::{Event, Rejected, RejectedAt, Window};
 pub(crate) use headers::{Headers, headers_size};
-pub(crate) use removal::{Removal, RemovedRows, unordered_truncate};
+pub(crate) use removal::{Removal, RemovedRows};
 pub(crate) use semantics::{MATCH_KSQLDB, Semantics, THROW_ON_INVALID_TIMESTAMP};
 pub(crate) use size::{event_size, row_size, value_size};
 pub(crate) use source::{

@@ -3,13 +3,14 @@
 //! A repair is a snapshot between two markers, which every partition receives. So each partition is
 //! repaired independently. A `TRUNCATE` is in only one partition.
 
-use super::{Error, Event, Result, Source, Value};
+use super::{Error, Event, MATCH_KSQLDB, Result, Source, Value};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Removal {
     /// Removes every row.
     Truncate,
-    /// A `TRUNCATE` in a topic with several partitions. The rows are unknown until the next repair.
+    /// A `TRUNCATE` in a topic with several partitions. The rows are unknown until a later repair
+    /// is complete.
     UnorderedTruncate,
     /// Starts the repair with this ID. It supersedes an unfinished one.
     Begin(i64),
@@ -48,17 +49,6 @@ impl Removal {
     }
 }
 
-/// Stops a query at a [`Removal::UnorderedTruncate`] that no repair follows.
-pub(crate) fn unordered_truncate(table: &Source, partition: i32, offset: i64) -> Error {
-    let Source { name, topic, .. } = table;
-    Error::fatal(format!(
-        "the rows of table {name} are unknown, because the TRUNCATE at offset {offset} of \
-         {topic}-{partition} has no order among the records of the other partitions; wait for the \
-         repair if the capture has ottla.exact.copy=true, and otherwise set that and run 'ottla \
-         connect resync', or capture the table to a topic with one partition"
-    ))
-}
-
 /// The removed rows of one partition, for a reader that knows each row's offset.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RemovedRows {
@@ -73,6 +63,11 @@ impl RemovedRows {
     /// Whether the row of the record at `offset` is removed.
     pub(crate) const fn contains(&self, offset: i64) -> bool {
         offset < self.below
+    }
+
+    /// The offset of the first record that is not removed.
+    pub(crate) const fn end_offset(&self) -> i64 {
+        self.below
     }
 
     /// Returns whether the record at `offset` may have removed rows.
@@ -93,8 +88,16 @@ impl RemovedRows {
 
     /// Fails if the table's rows are unknown.
     pub(crate) fn check(&self, table: &Source, partition: i32) -> Result<()> {
-        let unrepaired = self.unordered.filter(|offset| !self.contains(*offset));
-        unrepaired.map_or(Ok(()), |offset| Err(unordered_truncate(table, partition, offset)))
+        let Some(offset) = self.unordered.filter(|it| !self.contains(*it)) else { return Ok(()) };
+        let Source { name, topic, .. } = table;
+        Err(Error::fatal(format!(
+            "the rows of table {name} are unknown, because the TRUNCATE at offset {offset} of \
+             {topic}-{partition} has no order among the records of the other partitions, and no \
+             complete repair follows it; wait if the capture reports a repair, or else give it \
+             ottla.exact.copy=true and run 'ottla connect resync'; if the source table is dropped \
+             or no longer captured, drop table {name}, or keep the truncated rows by creating it \
+             again with {MATCH_KSQLDB}"
+        )))
     }
 }
 

@@ -135,6 +135,8 @@ struct Queue {
     last_stable_offset: Option<i64>,
     /// The offsets that were deleted before they were fetched.
     deleted: Vec<Range<i64>>,
+    /// The offset of a [rewind](Reader::rewind) that the fetcher has yet to apply.
+    rewind: Option<i64>,
 }
 
 /// Reads the committed records of one partition.
@@ -206,6 +208,16 @@ impl Reader {
             (None, None) => self.chunk_end,
         };
         Ok((&self.records[start..self.taken], &self.renamed))
+    }
+
+    /// Discards what was fetched, and continues at an earlier `offset`.
+    pub(super) fn rewind(&mut self, offset: i64) {
+        self.batches.clear();
+        (self.taken, self.position, self.chunk_end) = (self.records.len(), offset, offset);
+        let mut queue = self.queue.lock();
+        queue.chunks.clear();
+        (queue.bytes, queue.rewind) = (0, Some(offset));
+        self.has_space.notify_one();
     }
 
     fn refill(&mut self, wanted: usize, kind: SourceKind) -> Result<(), BatchError> {
@@ -345,7 +357,11 @@ impl Fetcher {
         let view = self.client.view();
         let mut requests = BTreeMap::<i32, (Requested, Duration)>::new();
         for index in 0..self.feeds.len() {
-            let Feed { assignment, partition, queue, is_blocked, .. } = &self.feeds[index];
+            let Feed { assignment, partition, queue, is_blocked, .. } = &mut self.feeds[index];
+            // The response to a request in flight must still be discarded.
+            if let Some(offset) = queue.lock().rewind.take_if(|_| !busy_feeds.contains(&index)) {
+                assignment.offset = offset;
+            }
             let is_finished = assignment.end_offset.is_some_and(|end| assignment.offset >= end);
             if *is_blocked || is_finished || busy_feeds.contains(&index) {
                 continue;
@@ -518,7 +534,9 @@ impl Feed {
         let chunk =
             Fetched::from_response(self.partition.clone(), from, (by, leader_epoch), true, data);
         let mut queue = self.queue.lock();
-        queue.bytes += chunk.bytes.len();
-        queue.chunks.push_back((chunk, end));
+        if queue.rewind.is_none() {
+            queue.bytes += chunk.bytes.len();
+            queue.chunks.push_back((chunk, end));
+        }
     }
 }

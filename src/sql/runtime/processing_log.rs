@@ -209,7 +209,7 @@ impl Logger {
         self.reject(&processing(&message, None));
     }
 
-    /// Logs an error that stopped the query.
+    /// Logs an error that stopped the query, or one of its tasks.
     pub(super) fn fail(&self, error: &Error) {
         self.write(ENTRIES_PER_SECOND, || {
             let details =

@@ -175,7 +175,8 @@ pub(crate) enum QueryState {
     Restoring,
     Running,
     Paused,
-    /// The query failed, and restarts from its last commit after a backoff.
+    /// The query failed, and restarts from its last commit after a backoff. Or one of its tasks
+    /// waits for a capture's repair, while the others run.
     Error,
 }
 

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    QueryState, TaskId,
+    Failure, QueryState, TaskId,
     compute::Background,
     database::Lease,
     errors::{self, During as _},
@@ -97,6 +97,7 @@ pub(super) async fn run(
         writer: &mut writer,
         member: Member::new(interval, context.shared.resources.uncommitted_bytes, now),
         failure: None,
+        blocker: None,
         assigned: Vec::new(),
         offsets: BTreeMap::new(),
         changelogs: Vec::new(),
@@ -128,6 +129,8 @@ struct Run<'a> {
     writer: &'a mut Writer,
     member: Member,
     failure: Option<Error>,
+    /// The blocker of the active tasks that the status shows.
+    blocker: Option<Error>,
     assigned: Vec<TaskId>,
     offsets: BTreeMap<Partition, i64>,
     changelogs: Vec<Listed>,
@@ -313,6 +316,7 @@ impl Run<'_> {
             Some(ActiveTasks::start(&self.environment, &self.assigned, &self.offsets, stores)?);
         (self.lease, self.clean_up_at) = (Some(lease), Some(Instant::now() + STATE_CLEANUP_DELAY));
         self.member.handle_restored();
+        self.blocker = None;
         context.reporter.set_state(QueryState::Running);
         Ok(())
     }
@@ -322,6 +326,19 @@ impl Run<'_> {
         let (context, tasks) = (self.environment.context, active(&mut self.active)?);
         let has_run = tasks.process(context.shared.resources.uncommitted_bytes).await?;
         context.reporter.set_lag(tasks.lag());
+        // A restart would stop the other tasks too, and repeat the search for a repair.
+        let blocker = tasks.blocker();
+        if blocker != self.blocker {
+            if let Some(error) = blocker.clone() {
+                tracing::warn!(query = self.environment.query.id, %error, "a task of the query waits");
+                context.log.fail(&error);
+                let timestamp_ms = context.shared.clock.wall_ms();
+                context.reporter.set_error(Failure { timestamp_ms, error });
+            } else {
+                context.reporter.set_state(QueryState::Running);
+            }
+            self.blocker = blocker;
+        }
         if has_run {
             self.member.handle_processed(tasks.uncommitted_bytes());
             self.flush_at.get_or_insert_with(|| Instant::now() + LINGER);

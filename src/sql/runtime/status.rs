@@ -93,13 +93,17 @@ impl Reporter {
 
     pub(super) fn failed(&self, failure: Failure) {
         self.restarts.increment(1);
+        self.status.send_modify(|status| status.counters.restarts += 1);
+        self.set_tasks(&[]);
+        self.set_error(failure);
+    }
+
+    pub(super) fn set_error(&self, failure: Failure) {
         self.status.send_modify(|status| {
-            status.counters.restarts += 1;
             status.failures.retain(|earlier| earlier.error != failure.error);
             status.failures.drain(..(status.failures.len() + 1).saturating_sub(KEPT_FAILURES));
             status.failures.push(failure);
         });
-        self.set_tasks(&[]);
         self.set_state(QueryState::Error);
     }
 }

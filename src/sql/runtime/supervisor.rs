@@ -105,8 +105,11 @@ impl Supervisor {
         self.commands.send_modify(|command| command.is_paused = is_paused);
         let mut status = self.status.clone();
         async move {
-            let settled =
-                status.wait_for(|status| !is_paused || status.state != QueryState::Running);
+            let may_process = |status: &QueryStatus| match status.state {
+                QueryState::Error => !status.tasks.is_empty(),
+                state => state == QueryState::Running,
+            };
+            let settled = status.wait_for(|status| !is_paused || !may_process(status));
             drop(timeout(STOP_TIMEOUT, settled).await);
         }
     }

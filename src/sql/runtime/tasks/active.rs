@@ -275,6 +275,13 @@ impl ActiveTasks {
         self.tasks.iter().map(|task| task.runner.lag()).sum()
     }
 
+    /// Why a task cannot continue, although the others can.
+    pub(in crate::runtime) fn blocker(&mut self) -> Option<Error> {
+        let errors = self.tasks.iter_mut().filter_map(|task| task.runner.check_truncates().err());
+        // The order of the tasks changes in every round.
+        errors.min_by(|left, right| left.message.cmp(&right.message))
+    }
+
     pub(in crate::runtime) fn wake_at(&self) -> Option<Instant> {
         self.tasks.iter().filter_map(|task| task.runner.wake_at()).min()
     }

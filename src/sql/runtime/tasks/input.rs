@@ -11,9 +11,7 @@ use super::{
 use crate::{
     encoding,
     format::Decoder,
-    model::{
-        Error, Event, Headers, Removal, Result, SourceKind, Value, event_size, unordered_truncate,
-    },
+    model::{Error, Event, Headers, Removal, RemovedRows, Result, SourceKind, Value, event_size},
     runtime::{
         compute::Worker, fetcher::Reader, placement::Placement, processing_log::Logger,
         statistics::Traffic,
@@ -115,9 +113,24 @@ impl Decoded {
     fn size(&self) -> usize {
         event_size(&self.event) + self.headers.size()
     }
+}
 
-    fn is_unordered_truncate(&self) -> bool {
-        Removal::of(&self.event) == Some(Removal::UnorderedTruncate)
+/// Holds an input at a [`Removal::UnorderedTruncate`] while its reader looks for a complete repair.
+/// The input then continues at that repair's start, which supersedes the records before it.
+///
+/// A `Begin` alone is not enough: if its repair is abandoned, nothing removes the truncated rows.
+struct Truncated {
+    offset: i64,
+    removed: RemovedRows,
+    /// Up to this end of the partition, the search may still find a repair that already exists.
+    known_end: Option<i64>,
+}
+
+impl Truncated {
+    fn new(offset: i64) -> Self {
+        let mut removed = RemovedRows::default();
+        removed.apply(Removal::UnorderedTruncate, offset);
+        Self { offset, removed, known_end: None }
     }
 }
 
@@ -125,9 +138,9 @@ pub(in crate::runtime) struct Input {
     origin: Origin,
     /// A table's record precedes a stream's record with the same timestamp.
     is_table: bool,
-    /// Nothing follows a [`Removal::UnorderedTruncate`]. The next repair replaces it, and supersedes the
-    /// records in between.
     decoded: VecDeque<Decoded>,
+    /// It follows the decoded events.
+    truncated: Option<Truncated>,
     lookahead: Option<Lookahead>,
     /// A source's records that were processed or rejected, and the bytes that were decoded.
     consumed: Traffic,
@@ -138,7 +151,8 @@ impl Input {
     pub(in crate::runtime) fn new(origin: Origin, is_table: bool, is_awaited: bool) -> Self {
         let looks_ahead = is_table && is_awaited && !matches!(origin, Origin::Source(..));
         let lookahead = looks_ahead.then(Lookahead::default);
-        Self { origin, is_table, decoded: VecDeque::new(), lookahead, consumed: Traffic::default() }
+        let (decoded, consumed) = (VecDeque::new(), Traffic::default());
+        Self { origin, is_table, decoded, truncated: None, lookahead, consumed }
     }
 
     pub(in crate::runtime) const fn reader(&self) -> Option<&Reader> {
@@ -148,9 +162,10 @@ impl Input {
         }
     }
 
-    /// The offset of the first decoded event.
+    /// The offset of the first record that was read but not processed.
     pub(in crate::runtime) fn next_offset(&self) -> Option<i64> {
-        self.decoded.front().map(|decoded| decoded.offset)
+        let truncate = self.truncated.as_ref().map(|truncated| truncated.offset);
+        self.decoded.front().map(|decoded| decoded.offset).or(truncate)
     }
 
     /// The offset after every record that is known to exist.
@@ -159,7 +174,11 @@ impl Input {
     }
 
     pub(in crate::runtime) fn lag(&self) -> u64 {
-        self.reader().and_then(Reader::lag).unwrap_or(0).unsigned_abs() + self.decoded.len() as u64
+        let unread = match &self.truncated {
+            Some(truncated) => self.known_end() - truncated.offset,
+            None => self.reader().and_then(Reader::lag).unwrap_or(0),
+        };
+        unread.unsigned_abs() + self.decoded.len() as u64
     }
 
     pub(in crate::runtime) fn has_undecoded(&self) -> bool {
@@ -171,8 +190,7 @@ impl Input {
 
     /// Whether more records could change its [`head`](Self::head).
     pub(in crate::runtime) fn needs_records(&self) -> bool {
-        let has_no_event = self.decoded.front().is_none_or(Decoded::is_unordered_truncate);
-        self.lookahead.as_ref().map_or(has_no_event, |lookahead| {
+        self.lookahead.as_ref().map_or(self.decoded.is_empty(), |lookahead| {
             self.decoded.len() < LOOKAHEAD_EVENTS / 2 && lookahead.bytes < WAITING_BYTES / 2
         })
     }
@@ -231,14 +249,13 @@ impl Input {
             Origin::Source(reader, _) | Origin::Repartition(reader) => reader.lag() != Some(0),
             Origin::Memory(mailbox) => mailbox.lock().is_lagging,
         };
-        is_lagging || self.has_undecoded()
+        is_lagging || self.truncated.is_some() || self.has_undecoded()
     }
 
     pub(in crate::runtime) fn head(&self) -> Head {
         // A push query has no gate that would make the task wait for the rows to look at.
         let is_filled_here = self.lookahead.is_some() && matches!(self.origin, Origin::Memory(_));
-        let seeks_repair = self.decoded.front().is_some_and(Decoded::is_unordered_truncate);
-        if (seeks_repair || (is_filled_here && self.needs_records())) && self.is_behind() {
+        if is_filled_here && self.needs_records() && self.is_behind() {
             return Head::Lagging;
         }
         if let Some(Decoded { event, .. }) = self.decoded.front() {
@@ -255,6 +272,21 @@ impl Input {
         Removal::of(event).map(|removal| (removal, event.timestamp_ms))
     }
 
+    /// Fails while the input waits at a `TRUNCATE` for a repair that the partition does not have yet.
+    pub(in crate::runtime) fn check_truncate(&mut self) -> Result<()> {
+        let (Some(truncated), Origin::Source(reader, decoder)) =
+            (&mut self.truncated, &self.origin)
+        else {
+            return Ok(());
+        };
+        let position = reader.position();
+        truncated.known_end = truncated.known_end.or_else(|| Some(position + reader.lag()?));
+        if !self.decoded.is_empty() || truncated.known_end.is_none_or(|end| position < end) {
+            return Ok(());
+        }
+        truncated.removed.check(decoder.source(), reader.partition.partition)
+    }
+
     /// Fails if skipping the next event, which is `removal`, could leave wrong rows.
     pub(in crate::runtime) fn check_skipped(&self, removal: Removal) -> Result<()> {
         let (Origin::Source(reader, decoder), Some(offset)) = (&self.origin, self.next_offset())
@@ -265,14 +297,11 @@ impl Input {
         };
         let (table, from) = (decoder.source(), &reader.partition);
         let event = match removal {
-            Removal::UnorderedTruncate => {
-                return Err(unordered_truncate(table, from.partition, offset));
-            }
             // The query has stopped at the repair's start, unless it has no earlier row.
             Removal::End(_) => return Ok(()),
             _ if offset == 0 => return Ok(()),
             Removal::Begin(_) => "starts a capture's repair",
-            Removal::Truncate => "is a TRUNCATE",
+            Removal::Truncate | Removal::UnorderedTruncate => "is a TRUNCATE",
         };
         Err(Error::fatal(format!(
             "the record at offset {offset} of {from} {event}, which removes rows of table {}, but the \
@@ -321,6 +350,13 @@ impl Input {
                 let mut events = Vec::with_capacity(records.len());
                 worker.wait(decoder.decode(from.partition, records, renamed, &mut events))?;
                 for (record, event) in records.iter().zip(events) {
+                    if let Some(Truncated { removed, .. }) = &mut self.truncated {
+                        let removal = worker.wait(decoder.removal(record, partitions))?;
+                        if removal.is_some_and(|it| removed.apply(it, record.offset)) {
+                            break;
+                        }
+                        continue;
+                    }
                     let bytes = record.key.iter().chain(&record.value).map(|it| it.len() as u64);
                     self.consumed.bytes += bytes.sum::<u64>();
                     let relayed = match relay.filter(|_| record.key.is_none()) {
@@ -340,6 +376,10 @@ impl Input {
                                 self.consumed.records += 1;
                                 continue;
                             };
+                            if removal == Removal::UnorderedTruncate {
+                                self.truncated = Some(Truncated::new(record.offset));
+                                continue;
+                            }
                             removal.to_event(record.timestamp_ms)
                         }
                     };
@@ -350,14 +390,11 @@ impl Input {
                         log.misplaced(&from, record.offset);
                     }
                     let headers = relayed.headers(decoder.headers(record));
-                    if self.decoded.back().is_some_and(Decoded::is_unordered_truncate) {
-                        self.consumed.records += 1;
-                        if !matches!(Removal::of(&event), Some(Removal::Begin(_))) {
-                            continue;
-                        }
-                        self.decoded.pop_back();
-                    }
                     self.decoded.push_back(Decoded { offset: record.offset, headers, event });
+                }
+                if let Some(repaired) = self.truncated.take_if(|it| it.removed.contains(it.offset))
+                {
+                    reader.rewind(repaired.removed.end_offset());
                 }
             }
             Origin::Repartition(reader) => {

@@ -195,6 +195,11 @@ impl<D: Destination> Runner<D> {
         self.inputs.iter().map(Input::lag).sum()
     }
 
+    /// See [`Input::check_truncate`].
+    pub(in crate::runtime) fn check_truncates(&mut self) -> Result<()> {
+        self.inputs.iter_mut().try_for_each(Input::check_truncate)
+    }
+
     /// What it has read from each source's topic since the last call.
     pub(in crate::runtime) fn take_consumed(
         &mut self,
@@ -341,7 +346,7 @@ impl<D: Destination> Runner<D> {
             return relay.pass_on(&headers, timestamp_ms, worker).map(|()| Vec::new());
         }
         match (&mut self.sweeps[index], &mut self.store) {
-            (Some(sweep), Some(store)) if removal != Removal::UnorderedTruncate => {
+            (Some(sweep), Some(store)) => {
                 if let Some(tombstones) = sweep.next(removal, timestamp_ms, store)? {
                     return Ok(tombstones);
                 }

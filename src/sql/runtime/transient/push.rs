@@ -265,6 +265,7 @@ impl Execution {
             };
             let is_ready = |task: &mut Runner<Results>| !is_blocked && task.is_ready(now);
             has_run |= self.compute.for_each(&mut stage.tasks, is_ready, step).await?;
+            stage.tasks.iter_mut().try_for_each(Runner::check_truncates)?;
             // If nothing can run, a task must not wait for a stage that waits for another task.
             let is_lagging =
                 stage.tasks.iter().any(Runner::is_lagging) && !(is_blocked && is_stalled);

@@ -12,6 +12,7 @@ use super::{
     identity::record,
     *,
 };
+use crate::runtime::QueryState;
 
 fn value(op: &str, n: Option<i32>) -> Vec<u8> {
     let of = |field: &str, fields: Json| json!({"field": field, "type": "struct", "optional": true, "fields": fields});
@@ -93,6 +94,21 @@ impl Server {
             }
         };
         timeout(DEADLINE, find).await.expect(part);
+    }
+
+    /// The state and the restarts of the only query.
+    async fn health(&self) -> (QueryState, u64) {
+        let status = &self.session().await.queries().await.unwrap()[0].status;
+        (status.state, status.counters.restarts)
+    }
+
+    /// The source table is truncated, and dropped during the snapshot of its repair.
+    async fn with_abandoned_repair() -> Self {
+        let server = Self::with_changes(2).await;
+        server.produce("s", [(1, row(2, 2)), (1, marker(Begin, 1))]).await;
+        server.send(&[row(1, 1), truncate(), row(3, 3), marker(Begin, 1), row(3, 3)]).await;
+        server.check(COPY).await;
+        server
     }
 }
 
@@ -212,6 +228,58 @@ async fn with_several_partitions_a_truncate_stops_queries_until_a_repair() {
     let join = "CREATE TABLE joined AS SELECT c.id, n FROM changes c JOIN copy ON c.id = copy.id;";
     server.check(join).await;
     server.expect_failure("CTAS_JOINED", "does not store them").await;
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_task_waits_at_a_truncate_until_a_repair_is_complete() {
+    let first = Server::with_abandoned_repair().await;
+    first.expect_failure("CTAS_COPY", "the TRUNCATE at offset 1 of").await;
+    // The other partition continues.
+    first.produce("s", [(1, row(4, 4))]).await;
+    first.check("SELECT * FROM copy ORDER BY id;\n~ [1,1] [2,2] [4,4]").await;
+    assert_eq!(first.health().await, (QueryState::Error, 0));
+    first.check("PAUSE ALL; RESUME ALL;").await;
+    let prefix = first.prefix.clone();
+    first.stop().await;
+
+    let server = Server::join(prefix, "key").await;
+    server.expect_failure("CTAS_COPY", "the TRUNCATE at offset 1 of").await;
+    // The snapshot takes several fetches.
+    let snapshot = (5..5005).map(|id| row(id, 0));
+    server.send(&Vec::from_iter([marker(Begin, 2)].into_iter().chain(snapshot))).await;
+    server.produce("s", [(1, marker(Begin, 2)), (1, marker(End, 2))]).await;
+    server.check("SELECT * FROM copy ORDER BY id;\n~ [1,1]").await;
+    assert_eq!(server.health().await.0, QueryState::Error);
+    server.send(&[marker(End, 2), row(5005, 0)]).await;
+    server.check("SELECT COUNT(*), MIN(id), MAX(id) FROM copy;\n~ [5001,5,5005]").await;
+    assert_eq!(server.health().await.0, QueryState::Running);
+    // A new query passes the `TRUNCATE` too.
+    let script = "
+        SELECT id FROM changes WHERE id IN (1, 3, 5, 5005) EMIT CHANGES LIMIT 4;
+        = [1] [5] -[1] [5005]";
+    server.check(script).await;
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_truncate_without_a_complete_repair_names_a_step_that_needs_no_capture() {
+    let server = Server::with_abandoned_repair().await;
+    let script = "
+        SELECT id FROM changes WHERE id = 3 EMIT CHANGES LIMIT 1;
+        ! the TRUNCATE at offset 1 of $s-0
+        SELECT COUNT(*) FROM changes;
+        ! the TRUNCATE at offset 1 of $s-0
+        SELECT * FROM changes WHERE id = 2;
+        ! keep the truncated rows by creating it again with ottla.sql.match.ksqldb
+        DROP TABLE copy; DROP TABLE changes;
+        SET 'ottla.sql.match.ksqldb'='true'; CREATE TABLE changes (id INT PRIMARY KEY, after STRUCT<n INT>) WITH (KAFKA_TOPIC='$s', FORMAT='CONNECT_JSON');
+        CREATE TABLE kept AS SELECT id, after->n FROM changes;
+        SELECT * FROM kept ORDER BY id;
+        ~ [1,1] [2,2] [3,3]";
+    server.check(script).await;
     server.stop().await;
 }
 
