@@ -15,6 +15,7 @@ from database import Database
 from generated.cascades import (
     a_migration_under_writes_keeps_copies_equal,
     actions_keep_generated_copies_equal,
+    actions_keep_the_rows_that_the_source_keeps,
     actions_of_bulk_statements_keep_copies_equal,
 )
 from generated.case import Rows, Suite
@@ -133,5 +134,9 @@ class PostgresCase(PostgresSourceCase):
 if __name__ == "__main__":
     template = Template()
     suite = Suite(lambda seed, worker: PostgresCase(seed, worker, template), seeds="0-39", wave=20, rounds=3)
-    actions = [actions_keep_generated_copies_equal, actions_of_bulk_statements_keep_copies_equal]
+    actions = [
+        actions_keep_generated_copies_equal,
+        actions_keep_the_rows_that_the_source_keeps,
+        actions_of_bulk_statements_keep_copies_equal,
+    ]
     sys.exit(suite.run(*actions, a_migration_under_writes_keeps_copies_equal))

@@ -10,7 +10,9 @@ use ottla_connect_api::{
 };
 
 use super::{
-    Flavor, locks,
+    Flavor,
+    foreign_keys::actions::Event,
+    locks,
     options::{KeyMode, Operation, Options},
     source::{self, Source},
     values::{self, Logical, Unit, bytes},
@@ -59,6 +61,8 @@ pub(super) struct Change<'a> {
     /// Whether the source had the row before.
     pub(super) is_update: bool,
     pub(super) transaction: Option<i64>,
+    /// `None` unless it is a streamed event of PostgreSQL, and is written by its key.
+    pub(super) event: Option<Event>,
 }
 
 /// A struct with its schema.
@@ -110,6 +114,15 @@ impl<'a> Row<'a> {
             // have it too. Its complement is negative, and equals no real one.
             false if self.text("op") == Some("r") => number("txId").map(|id| !id),
             false => number("txId"),
+        }
+    }
+
+    fn event(self) -> Option<Event> {
+        match self.text("op").filter(|_| !self.is_from_mysql())? {
+            "c" => Some(Event::Insert),
+            "u" => Some(Event::Update),
+            "d" => Some(Event::Delete),
+            _ => None,
         }
     }
 
@@ -237,11 +250,15 @@ impl<'a> Change<'a> {
             )));
         }
         let name = row.and_then(|row| row.schema.name.as_deref()).unwrap_or_default();
+        let transaction = envelope.and_then(Row::transaction);
+        let is_keyed = key_len > 0 && operation != Operation::Insert;
+        let event = envelope.filter(|_| is_keyed && transaction.is_some()).and_then(Row::event);
         Ok(Ok(Self {
             is_captured: envelope.is_some() || name.ends_with(".Value"),
             is_from_mysql: envelope.is_some_and(Row::is_from_mysql),
             is_update: envelope.is_some_and(|envelope| envelope.text("op") == Some("u")),
-            transaction: envelope.and_then(Row::transaction),
+            transaction,
+            event,
             table,
             operation,
             cells,
@@ -377,7 +394,7 @@ pub(super) fn delete_event(records: &[SinkRecord], index: usize) -> Option<usize
 }
 
 /// The `op` of a change event of PostgreSQL.
-pub(super) fn postgres_op(record: &Record) -> Option<&str> {
+fn postgres_op(record: &Record) -> Option<&str> {
     envelope(record).filter(|envelope| !envelope.is_from_mysql())?.text("op")
 }
 

@@ -61,6 +61,6 @@ impl Destination {
 
     /// See [`Uncommitted::commit`].
     pub(super) async fn commit(&mut self) -> Result<()> {
-        self.uncommitted.commit(&self.client, &self.options).await
+        self.uncommitted.commit(&self.client, &self.catalog, &self.options).await
     }
 }

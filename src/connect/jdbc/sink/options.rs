@@ -23,6 +23,7 @@ use crate::{
 
 const PLACEHOLDER: &str = "unavailable.value.placeholder";
 pub(super) const PROGRESS_TABLE: &str = "ottla.progress.table";
+pub(super) const CASCADE_TABLES: &str = "ottla.cascade.tables";
 pub(super) const TRUNCATE: &str = "truncate.enabled";
 const FORMER_TABLE: &str = "table.name.format";
 const FORMER_ZONE: &str = "database.time_zone";
@@ -146,6 +147,11 @@ fn debezium(common: ConfigDef) -> ConfigDef {
             Boolean,
             "Whether a truncate event empties its table. The default follows delete.enabled.",
         ),
+        Key::new(
+            CASCADE_TABLES,
+            List,
+            "The tables without events whose rows follow their parents by the copy's referential actions.",
+        ),
         Key::new("field.exclude.list", List, "Fields to omit, as field or topic:field."),
         Key::new(FORMER_TABLE, KeyType::String, "The former name of collection.name.format."),
         Key::new(FORMER_ZONE, KeyType::String, "The former name of use.time.zone.")
@@ -223,6 +229,7 @@ pub(super) struct Options {
     lowercases_names: bool,
     included_fields: Vec<String>,
     excluded_fields: Vec<String>,
+    cascade_tables: Vec<String>,
 }
 
 impl Options {
@@ -277,6 +284,7 @@ impl Options {
             lowercases_names,
             included_fields: list(keys.fields),
             excluded_fields: if is_debezium { list("field.exclude.list") } else { Vec::new() },
+            cascade_tables: if is_debezium { list(CASCADE_TABLES) } else { Vec::new() },
             keys,
         };
         if options.key_mode == KeyMode::Kafka && options.key_fields.is_empty() {
@@ -332,6 +340,12 @@ impl Options {
     /// Whether the two events of a key change can become one update.
     pub(super) fn changes_keys(&self) -> bool {
         self.flavor == Flavor::Debezium && self.deletes && self.operation == Operation::Upsert
+    }
+
+    /// Whether an action may change the rows of `table` without events. Its name has a schema and no quotes.
+    pub(super) fn cascades_to(&self, table: &str) -> bool {
+        let bare = table.split_once('.').map_or(table, |(_, bare)| bare);
+        self.cascade_tables.iter().any(|listed| listed == table || listed == bare)
     }
 
     pub(super) const fn dialect(&self) -> Dialect {

@@ -6,7 +6,7 @@ use ottla_connect_api::{Error, Lossy, Result, Value, headers::SEND_UNCHANGED};
 
 use super::{
     change::{Cell, Change},
-    foreign_keys::dependencies::Order,
+    foreign_keys::{actions::Event, dependencies::Order},
     mysql,
     options::{Operation, Options},
     table::{Column, Generation, Table},
@@ -45,6 +45,8 @@ pub(super) struct Row {
     pub(super) first_record: usize,
     /// The source's transaction.
     pub(super) transaction: Option<i64>,
+    /// See [`Change::event`]. Both events of a key change together are an update.
+    pub(super) event: Option<Event>,
     pub(super) table: Arc<Table>,
     pub(super) shape: Shape,
     /// One for each of the shape's columns: PostgreSQL's text, or MySQL's literal.
@@ -157,11 +159,11 @@ impl Row {
             key_len,
             unchanged,
         };
-        let transaction = change.transaction;
         Ok(Self {
             record,
             first_record: record,
-            transaction,
+            transaction: change.transaction,
+            event: change.event,
             table,
             shape,
             values,
@@ -217,6 +219,7 @@ impl Row {
             return false;
         }
         self.first_record = delete.record;
+        self.event = self.event.and(Some(Event::Update));
         self.values.extend_from_slice(delete.key());
         self.shape.columns.extend_from_slice(delete.key_columns());
         self.shape.operation = Operation::ChangeKey;

@@ -8,9 +8,13 @@ use tokio_postgres::types::{ToSql, Type};
 
 use super::{
     batch::Group,
-    foreign_keys::actions::{self, Effects, Probe},
+    foreign_keys::{
+        actions::{self, Effects, Probe},
+        balance::{Change, Counters, Reading},
+        dependencies::Referrer,
+    },
     mysql,
-    options::Operation,
+    options::{Operation, Options},
     row::{Row, Shape},
     table::{Column, Generation, Table},
 };
@@ -34,6 +38,9 @@ pub(super) enum Count {
     /// The rows whose key equals a record's only by the column's collation.
     Collated,
     Probe(Probe),
+    /// The statement reads the [`Counters`], and has the rows of a span instead of parameters.
+    BeforeSpan,
+    AfterSpan,
 }
 
 pub(super) struct Statement<'a> {
@@ -44,9 +51,10 @@ pub(super) struct Statement<'a> {
 }
 
 /// The query of a probe for the one row in `rows`.
-pub(super) fn probe<'a>(rows: &'a [&'a Row], probe: Probe, dialect: Dialect) -> Statement<'a> {
+pub(super) fn probe<'a>(rows: &'a [&'a Row], probe: Probe, options: &Options) -> Statement<'a> {
+    let dialect = options.dialect();
     let row @ Row { table, shape, .. } = rows[0];
-    let (sql, found) = (Sql { table, shape }, &table.dependencies);
+    let sql = Sql { table, shape };
     let compare = |at: usize, operator: &str| {
         let value = match dialect {
             Dialect::Postgres => sql.value(at),
@@ -60,19 +68,29 @@ pub(super) fn probe<'a>(rows: &'a [&'a Row], probe: Probe, dialect: Dialect) -> 
         Operation::ChangeKey => equal(sql.own().end..shape.columns.len()),
         _ => new.clone(),
     };
-    let propagates_to = |referrers: &[String]| {
+    let reaches = |is_wanted: &dyn Fn(&Referrer) -> bool| {
+        let referrers = table.dependencies.referrers.iter().filter(|key| is_wanted(key));
+        let conditions = iter::once("false").chain(referrers.map(|key| &*key.condition));
+        Vec::from_iter(conditions).join(" OR ")
+    };
+    let cascades_to = |is_wanted: &dyn Fn(&Referrer) -> bool| {
+        format!("{old} AND ({})", reaches(&|key| key.has_delete_action && is_wanted(key)))
+    };
+    let propagates_to = |is_wanted: &dyn Fn(&Referrer) -> bool| {
         let is_same = dialect.choose("IS NOT DISTINCT FROM", "<=>");
         let same = Vec::from_iter(actions::propagated(row).map(|at| compare(at, is_same)));
-        format!("{old} AND NOT ({}) AND ({})", same.join(" AND "), referrers.join(" OR "))
+        let reached = reaches(&|key| key.has_update_action && is_wanted(key));
+        format!("{old} AND NOT ({}) AND ({reached})", same.join(" AND "))
+    };
+    let acts_on = |is_wanted: &dyn Fn(&Referrer) -> bool| match shape.operation {
+        Operation::Delete => cascades_to(is_wanted),
+        _ => propagates_to(is_wanted),
     };
     let condition = match probe {
-        Probe::Reordered if shape.operation != Operation::Delete => {
-            propagates_to(&found.update_referrers)
-        }
-        Probe::Forbidden | Probe::Reordered | Probe::Cascades { .. } => {
-            format!("{old} AND ({})", found.referrers.join(" OR "))
-        }
-        Probe::Propagates => propagates_to(&found.key_referrers),
+        Probe::Forbidden | Probe::Cascades { .. } => cascades_to(&|_| true),
+        Probe::Propagates { to_keys } => propagates_to(&|key| key.is_in_key == to_keys),
+        Probe::Reordered => acts_on(&|_| true),
+        Probe::Uncounted => acts_on(&|key| !options.cascades_to(&key.child_name)),
         Probe::Finds(_) => format!("{old} OR {new}"),
         Probe::FollowsParent => "false".to_owned(),
     };
@@ -145,6 +163,7 @@ pub(super) fn plan<'a>(
 pub(super) async fn execute(
     session: &Session,
     statements: &[Statement<'_>],
+    counters: Option<&Counters>,
     effects: &mut Effects,
 ) -> Result<Vec<u64>, (usize, Fault)> {
     let client = match session {
@@ -166,20 +185,44 @@ pub(super) async fn execute(
     let mut counts = Vec::with_capacity(statements.len());
     for (index, response) in responses.into_iter().enumerate() {
         let result = response.await.map_err(Fault::from);
-        let checked = result.and_then(|count| effects.check(&statements[index], count));
+        let checked = result.and_then(|response| match (response, counters) {
+            (Response::Count(count), _) => effects.check(&statements[index], count),
+            (Response::Counters(reading), Some(counters)) => {
+                effects.check_counters(&statements[index], counters, &reading).map(|()| 0)
+            }
+            (Response::Counters(_), None) => Ok(0),
+        });
         counts.push(checked.map_err(|fault| (index, fault))?);
     }
     Ok(counts)
 }
 
-async fn send(client: &Client, statement: &Statement<'_>) -> Result<u64, tokio_postgres::Error> {
-    let Statement { sql, rows, .. } = statement;
+enum Response {
+    Count(u64),
+    Counters(Reading),
+}
+
+async fn send(
+    client: &Client,
+    statement: &Statement<'_>,
+) -> Result<Response, tokio_postgres::Error> {
+    let Statement { sql, rows, count } = statement;
+    if matches!(count, Count::BeforeSpan | Count::AfterSpan) {
+        let mut reading = Reading::new();
+        for row in client.query_typed(sql, &[]).await? {
+            reading.push((
+                row.try_get(0)?,
+                Change { rows: row.try_get(1)?, updates: row.try_get(2)? },
+            ));
+        }
+        return Ok(Response::Counters(reading));
+    }
     let arrays: Vec<Vec<Option<&str>>> = (0..rows[0].values.len())
         .map(|column| rows.iter().map(|row| row.values[column].as_deref()).collect())
         .collect();
     let parameters: Vec<(&(dyn ToSql + Sync), _)> =
         arrays.iter().map(|array| (array as _, Type::TEXT_ARRAY)).collect();
-    client.execute_typed(sql, &parameters).await
+    client.execute_typed(sql, &parameters).await.map(Response::Count)
 }
 
 /// In its statements, `t` is the table, and `u` has the columns `c1`, `c2`, … of the rows.

@@ -320,7 +320,7 @@ impl Table {
 
     /// Whether it has a foreign key to `parent`.
     pub(super) fn refers_to(&self, parent: &Self) -> bool {
-        parent.dependencies.referring_tables.iter().any(|id| [self.id, self.root()].contains(id))
+        parent.dependencies.referrers.iter().any(|key| [self.id, self.root()].contains(&key.child))
     }
 
     /// The columns that an insert can set, other than those at `indexes`.

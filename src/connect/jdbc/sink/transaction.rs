@@ -9,12 +9,12 @@ use std::{slice, sync::Arc};
 use ottla_connect_api::{Error, Origin, Result, SinkOffsets};
 
 use super::{
-    batch,
     change::{self, Reordered},
     counts::{check_existing, check_identities},
     findings::Findings,
     foreign_keys::{
         actions::{Cascade, Effects, Event, Probe},
+        balance::{self, Counters, Span},
         dependencies::Order,
         integrity, reorder,
     },
@@ -63,6 +63,8 @@ pub(super) enum Checks {
     Reordered,
     /// See [`integrity`].
     Sink,
+    /// The same, but only when the open transaction commits.
+    SinkAtCommit,
 }
 
 /// How a batch waits for the rest of its last source transaction, if an action has reached a row.
@@ -88,11 +90,17 @@ impl Writer<'_> {
         if !offsets.is_empty() {
             self.progress.prepare(client, options, &self.problems.report).await?;
         }
-        let groups = match checks {
-            Checks::Reordered => batch::group(reorder::postpone(rows, records)),
-            Checks::Database | Checks::Sink => batch::group(rows),
+        let is_suspended = matches!(checks, Checks::Sink | Checks::SinkAtCommit);
+        let ordered = match checks {
+            Checks::Reordered => reorder::postpone(rows, records),
+            _ => Vec::from_iter(rows),
         };
-        let statements = self.plan(&groups, checks, rest);
+        let spans = balance::spans(&ordered, self.uncommitted.effects());
+        let counters = match spans.iter().any(|span| span.is_counted) {
+            true => Counters::find(client, options).await?,
+            false => None,
+        };
+        let statements = self.plan(&spans, counters.as_ref(), checks, rest);
         let run = async |sql| client.execute(sql).await.map_err(Error::from);
         let (begin, rollback) = (self.uncommitted.begin_sql(), self.uncommitted.rollback_sql());
         let (tables, mut effects) = (touched(rows), self.uncommitted.effects().clone());
@@ -101,16 +109,18 @@ impl Writer<'_> {
         if !is_admitted {
             return run(rollback).await.map(|()| Some(Abort::TableChanged));
         }
-        if checks == Checks::Sink {
+        if is_suspended {
             run(integrity::suspend(client.dialect())).await?;
         }
-        let executed = statement::execute(client, &statements, &mut effects).await;
+        let executed =
+            statement::execute(client, &statements, counters.as_ref(), &mut effects).await;
         let mut findings = Findings::default();
         let mut is_valid = true;
-        if checks == Checks::Sink && executed.is_ok() {
+        if is_suspended && executed.is_ok() {
             run(integrity::resume(client.dialect())).await?;
-            is_valid =
-                integrity::verify(client, catalog, rows, records, &mut findings.problems).await?;
+            is_valid = checks == Checks::SinkAtCommit
+                || integrity::verify(client, catalog, rows, records, &mut findings.problems)
+                    .await?;
         }
         let result = match executed {
             Ok(_) if !is_valid => Err(Abort::Rejected {
@@ -152,12 +162,15 @@ impl Writer<'_> {
             findings.repaired.extend(integrity::review(client, catalog, &tables, report).await?);
         }
         self.progress.store(client, &offsets).await?;
-        let stays_open =
-            self.uncommitted.is_open() || rest == Rest::Uncommitted && effects.has_reached_rows();
+        let stays_open = self.uncommitted.is_open()
+            || checks == Checks::SinkAtCommit
+            || rest == Rest::Uncommitted && effects.awaits_events();
         let ended = if stays_open {
             self.progress.postpone_creation();
             let origins = rows.iter().map(|row| &records[row.first_record].origin);
-            self.uncommitted.keep(client, effects.clone(), origins).await
+            let unchecked =
+                integrity::table_names(rows.iter().filter(|_| checks == Checks::SinkAtCommit));
+            self.uncommitted.keep(client, effects.clone(), origins, unchecked).await
         } else {
             let committed = client.execute("COMMIT").await;
             committed.map(|()| self.uncommitted.set_committed(effects.clone()))
@@ -196,17 +209,28 @@ impl Writer<'_> {
     /// several.
     fn plan<'a>(
         &self,
-        groups: &'a [batch::Group<'a>],
+        spans: &'a [Span<'a>],
+        counters: Option<&Counters>,
         checks: Checks,
         rest: Rest,
     ) -> Vec<Statement<'a>> {
         let (mut statements, mut is_deferred, mut may_have_events) = (Vec::new(), false, false);
         let (session, mut possible) = (self.client, self.uncommitted.effects().clone());
         let is_divided = self.uncommitted.is_open() || rest == Rest::Uncommitted;
+        let groups = Vec::from_iter(spans.iter().flat_map(|span| {
+            span.groups.iter().enumerate().map(move |(position, group)| (span, position, group))
+        }));
         let last_write =
-            groups.iter().rposition(|it| it.rows[0].shape.operation != Operation::Delete);
-        for (index, group) in groups.iter().enumerate() {
+            groups.iter().rposition(|(.., it)| it.rows[0].shape.operation != Operation::Delete);
+        for (index, (span, position, group)) in groups.into_iter().enumerate() {
             let Row { table, shape, .. } = group.rows[0];
+            let reading = |count| {
+                let counters = counters.filter(|_| span.is_counted)?;
+                Some(Statement { sql: counters.sql.clone(), rows: span.rows, count })
+            };
+            if position == 0 {
+                statements.extend(reading(Count::BeforeSpan));
+            }
             let mut set_constraints = |mode| {
                 let sql = format!("SET CONSTRAINTS ALL {mode}");
                 statements.push(Statement { sql, rows: &group.rows[..1], count: Count::Unused });
@@ -223,26 +247,27 @@ impl Writer<'_> {
                 is_deferred = true;
             }
             may_have_events |= shape.order != Order::Free;
+            let is_last = rest == Rest::None && Some(index) > last_write;
             let cascade = match checks {
                 Checks::Database => Cascade::InOrder,
-                Checks::Reordered if rest == Rest::None && Some(index) > last_write => {
-                    Cascade::Last
-                }
+                // Without counters, a probe already keeps each action from the rows that have events.
+                Checks::Reordered if is_last || counters.is_none() => Cascade::Last,
                 Checks::Reordered => Cascade::Forbidden,
-                Checks::Sink => Cascade::Suspended,
+                Checks::Sink | Checks::SinkAtCommit => Cascade::Suspended,
             };
             let mut is_echo = false;
             for row in &group.rows {
-                for probe in possible.plan(row, self.records, cascade, is_divided) {
+                for probe in
+                    possible.plan(row, self.records, cascade, is_divided, counters.is_some())
+                {
                     is_echo |= probe == Probe::Finds(Event::Echo);
-                    statements.push(statement::probe(
-                        slice::from_ref(row),
-                        probe,
-                        session.dialect(),
-                    ));
+                    statements.push(statement::probe(slice::from_ref(row), probe, self.options));
                 }
             }
             statements.extend(statement::plan(group, is_echo, session));
+            if position + 1 == span.groups.len() {
+                statements.extend(reading(Count::AfterSpan));
+            }
         }
         statements
     }
@@ -323,7 +348,7 @@ fn conclude(effects: &mut Effects, rows: &[Row], rest: Rest) -> Result<(), Abort
         Err(Fault { error, cause }) => {
             Err(Abort::Rejected { error, may_be_incomplete: false, cause })
         }
-        Ok(()) if rest == Rest::Held && effects.has_reached_rows() => Err(Abort::Unverified),
+        Ok(()) if rest == Rest::Held && effects.awaits_events() => Err(Abort::Unverified),
         Ok(()) => Ok(()),
     }
 }
@@ -334,7 +359,7 @@ fn rejection(Fault { error, cause }: Fault, rows: &[&Row], effects: &Effects) ->
         return Ok(Abort::Rejected { error, may_be_incomplete: true, cause });
     }
     // An action may have given another row the value, which it would not have with suspended keys.
-    let has_acted = effects.has_reached_rows() && effects.transaction == rows[0].transaction;
+    let has_acted = effects.has_acted() && effects.transaction == rows[0].transaction;
     let cause = if cause == Cause::Conflict && has_acted { Cause::ForeignKey } else { cause };
     let mut tables: Vec<_> = rows.iter().map(|row| &row.table).collect();
     tables.sort_by_key(|table| table.id);

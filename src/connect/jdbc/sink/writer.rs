@@ -150,7 +150,7 @@ impl Writer<'_> {
         if self.continues(self.uncommitted.transaction(), index) {
             return Ok(true);
         }
-        match self.uncommitted.commit(self.client, self.options).await {
+        match self.uncommitted.commit(self.client, self.catalog, self.options).await {
             Ok(()) => Ok(true),
             Err(error @ Error::Retriable(_)) => Err(error),
             Err(error) => {
@@ -217,7 +217,7 @@ impl Writer<'_> {
                         ordered = row.transaction;
                     }
                     if row.transaction != unverified {
-                        let has_action = actions::needs_verification(&row, self.records);
+                        let has_action = actions::needs_verification(&row);
                         unverified = row.transaction.filter(|_| has_action);
                     }
                     bytes += row.bytes();
@@ -388,7 +388,7 @@ impl Writer<'_> {
             let boundary = boundaries.clone().min_by_key(|at| at.abs_diff(rows.len() / 2));
             let (earlier, own) = rows.split_at(boundaries.next_back().unwrap_or(0));
             let is_unverified = (self.uncommitted.is_open()
-                || own.iter().any(|row| actions::needs_verification(row, self.records)))
+                || own.iter().any(actions::needs_verification))
                 && self.continues(last.transaction, last.record + 1);
             // The earlier transactions do not wait with the last one.
             if is_unverified && !earlier.is_empty() {
@@ -433,7 +433,8 @@ impl Writer<'_> {
                 let may_suspend = (is_stuck || is_action) && self.may_suspend().await?;
                 if may_suspend {
                     if !has_triggers {
-                        match within(TIMEOUT, self.transact(rows, Checks::Sink, rest)).await? {
+                        let checks = self.suspended_checks(rows, rest, cause);
+                        match within(TIMEOUT, self.transact(rows, checks, rest)).await? {
                             None => continue,
                             // The rows that refer to a moved one follow it, perhaps in the next `put`.
                             Some(Abort::Rejected { cause: Cause::ForeignKey, .. }) => {
@@ -491,8 +492,8 @@ impl Writer<'_> {
         Ok(None)
     }
 
-    /// Writes rows with active foreign keys, in order. If that fails and they are one source transaction,
-    /// postpones their deletes, or else leaves out the updates of rows that a cascade has deleted.
+    /// Writes rows with active foreign keys, in order. If that fails, postpones their deletes. If they
+    /// are one source transaction, finally leaves out the updates of rows that a cascade has deleted.
     async fn attempt(&mut self, rows: &[Row], is_one: bool, rest: Rest) -> Result<Option<Abort>> {
         if rest == Rest::Held && rows.len() > held::MAX_TRIAL_ROWS {
             return Ok(Some(Abort::Unverified));
@@ -508,10 +509,10 @@ impl Writer<'_> {
             cause,
             None | Some(Cause::DeleteAction | Cause::WrongAction | Cause::ForeignKey)
         );
-        if !is_one || !depends_on_order {
+        if !depends_on_order {
             return Ok(abort);
         }
-        if reorder::may_help(rows, self.records) {
+        if reorder::may_help(rows) {
             match within(TIMEOUT, self.transact(rows, Checks::Reordered, rest)).await? {
                 None => return Ok(None),
                 // The action has hidden a bad record.
@@ -523,14 +524,22 @@ impl Writer<'_> {
                 Some(_) => {}
             }
         }
-        let updating = matches!(cause, Some(Cause::WrongAction | Cause::ForeignKey))
-            .then(|| actions::without_inserts(rows, self.records, self.uncommitted.effects()));
+        let updating = (is_one && matches!(cause, Some(Cause::WrongAction | Cause::ForeignKey)))
+            .then(|| actions::without_inserts(rows, self.uncommitted.effects()));
         let Some(rows) = updating.flatten() else { return Ok(abort) };
         Ok(match within(TIMEOUT, self.transact(&rows, Checks::Database, rest)).await? {
             // The violation is no bad record if the row's delete is still to come.
             wait @ Some(Abort::Unverified) if cause == Some(Cause::ForeignKey) => wait,
             other => other.and(abort),
         })
+    }
+
+    /// When to verify the foreign keys that are suspended for rows which have failed because of `cause`.
+    fn suspended_checks(&self, rows: &[Row], rest: Rest, cause: Cause) -> Checks {
+        // The events of the rows that an action would have reached can be in a later batch.
+        let lacks_events = cause == Cause::WrongAction || self.uncommitted.has_unchecked_tables();
+        let may_wait = rest == Rest::Uncommitted && !integrity::awaits_snapshot(rows, self.records);
+        if lacks_events && may_wait { Checks::SinkAtCommit } else { Checks::Sink }
     }
 
     /// Where to divide the rejected rows of one source transaction: close to the middle, but if possible

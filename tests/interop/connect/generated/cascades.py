@@ -4,6 +4,7 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from random import Random
+from threading import Lock
 
 import psycopg
 from checks import Failed, expect, expect_true
@@ -16,6 +17,8 @@ ROUNDS = 8
 TRANSACTIONS_PER_ROUND = 8
 # The sink holds at most 10,000 records, and a delete has two.
 BULK_ROWS = 6000
+# Concurrent grants on one parameter conflict in PostgreSQL's catalog.
+GRANTS = Lock()
 
 
 @dataclass
@@ -131,11 +134,12 @@ class Copy:
         self.worker, self.is_privileged, self.pauses = worker, is_privileged, 0
         self.database = Database("copy", template=source.name)
         self.name = name = self.database.name
-        self.database.sql(
-            f"CREATE USER {name} PASSWORD '{name}'; GRANT ALL ON SCHEMA public TO {name};"
-            f"GRANT ALL ON ALL TABLES IN SCHEMA public TO {name};"
-            + f"GRANT SET ON PARAMETER session_replication_role TO {name}" * is_privileged
-        )
+        with GRANTS:
+            self.database.sql(
+                f"CREATE USER {name} PASSWORD '{name}'; GRANT ALL ON SCHEMA public TO {name};"
+                f"GRANT ALL ON ALL TABLES IN SCHEMA public TO {name};"
+                + f"GRANT SET ON PARAMETER session_replication_role TO {name}" * is_privileged
+            )
         own = {"topics": f"{source.name}.all", "connection.username": name, "connection.password": name}
         self.config = self.database.replica_config(source, []) | own | settings
 
@@ -229,6 +233,7 @@ def run_case(seed: int, worker: Worker) -> list[int]:
         tables.append("uncaptured")
     settings = {
         "batch.size": random.choice(["2", "500"]),
+        "ottla.cascade.tables": "uncaptured",
         "consumer.override.max.poll.records": random.choice(["7", "2000", "2000"]),
     }
     pipeline, committed = Pipeline(worker, ";\n".join(setup), tables, settings), 0
@@ -300,6 +305,39 @@ def actions_of_bulk_statements_keep_copies_equal() -> None:
             pipeline.source.sql(f"WITH kept AS ({kept}), filler AS ({filler}) DELETE FROM doc WHERE id = {BULK_ROWS}")
             pipeline.compare(may_pause=True)
             expect([copy.pauses for copy in pipeline.copies], [1, 1], "pauses")
+        finally:
+            pipeline.remove()
+
+
+def actions_keep_the_rows_that_the_source_keeps() -> None:
+    """a copy runs no action for a change whose foreign keys the source had disabled or dropped"""
+    actions = "ON DELETE CASCADE ON UPDATE CASCADE"
+    setup = f"""
+        CREATE TABLE cust (id integer PRIMARY KEY);
+        CREATE TABLE ord (id integer PRIMARY KEY, cust integer REFERENCES cust {actions});
+        CREATE TABLE item (id integer PRIMARY KEY, ord integer REFERENCES ord ON DELETE SET NULL);
+        INSERT INTO cust VALUES (1), (2); INSERT INTO ord VALUES (1, 1), (2, 2); INSERT INTO item VALUES (1, 1), (2, 2)"""
+    disabled, reload = "SET LOCAL session_replication_role = replica", "INSERT INTO cust VALUES (1), (2)"
+    rounds = [
+        [f"{disabled}; DELETE FROM cust; {reload}"],
+        [f"{disabled}; DELETE FROM cust; DELETE FROM ord; {reload}; INSERT INTO ord VALUES (1, 1), (2, 2)"],
+        [f"{disabled}; UPDATE cust SET id = id + 2; {reload}"],
+        [
+            "ALTER TABLE ord DROP CONSTRAINT ord_cust_fkey",
+            "DELETE FROM cust",
+            reload,
+            f"ALTER TABLE ord ADD FOREIGN KEY (cust) REFERENCES cust {actions}",
+        ],
+    ]
+    with new_worker() as worker:
+        pipeline = Pipeline(worker, setup, ["cust", "ord", "item"], {})
+        try:
+            for transactions in rounds:
+                for sql in transactions:
+                    pipeline.source.sql(sql)
+                pipeline.compare(may_pause=True)
+            # Only the last round commits rows without their parents.
+            expect([copy.pauses for copy in pipeline.copies], [len(rounds), 1], "pauses")
         finally:
             pipeline.remove()
 

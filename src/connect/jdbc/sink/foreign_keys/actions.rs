@@ -2,33 +2,39 @@
 //!
 //! PostgreSQL runs a statement's actions after all of its rows, and logs their results as events. The
 //! copy runs its own after each event, so they can reach a row that the source changes first. Each row
-//! that they reach has a later event in the same transaction, which corrects its values. That is not
-//! enough if an action has deleted the row or changed its key, so [`Probe`]s check what those events find:
+//! that they reach must have a later event in the same transaction, which the [balance](super::balance)
+//! shows. That event corrects the row's values, which is not enough if an action has deleted the row or
+//! changed its key. So [`Probe`]s check what those events find:
 //!
 //! - An update or a key change must find its row. An update [need not](without_inserts) if the row's
 //!   delete follows, as when one delete reaches a row by both `SET NULL` and `CASCADE`.
 //! - A key change may find the row under its new key. The old key may then belong to another row.
-//! - New keys do not change the number of rows, so as many deletes miss a row as inserts find one.
 //! - An insert into a partitioned table may complete a move, whose delete must not have reached a row.
 //!
-//! A repair takes events out of their transactions, so nothing can verify an action meanwhile.
+//! An action that cannot be verified must reach no row. That applies if the destination does not count
+//! its rows, and during a repair, which takes events out of their transactions.
 //!
 //! Invariant: once an action has reached a row, the rows commit only with the end of their source
 //! transaction. MySQL runs its actions row by row, as the copy does, so its events need no verification.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt::Display,
     hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::Arc,
 };
 
 use ottla_connect_api::{Error, SinkRecord, headers};
 
+use super::{
+    balance::{Balances, Counters, Reading},
+    dependencies::Referrer,
+};
 use crate::{
     session::{Cause, Fault},
     sink::{
         change::{self, Reordered},
-        options::Operation,
+        options::{CASCADE_TABLES, Operation},
         problems::Found,
         row::Row,
         statement::{Count, Statement},
@@ -48,10 +54,12 @@ pub(in crate::sink) enum Probe {
     Forbidden,
     /// The same, but they may.
     Cascades { may_be_move: bool },
-    /// Selects the row if its `ON UPDATE` actions could change the key of another.
-    Propagates,
+    /// Selects the row if those of its `ON UPDATE` actions that can, or cannot, change a key reach another.
+    Propagates { to_keys: bool },
     /// Selects a row that a repair has reordered if its actions would reach another, which they must not.
     Reordered,
+    /// The same for a destination without counters. The tables that follow without events are exempt.
+    Uncounted,
     /// Selects the rows with its key, and with a key change's old key.
     Finds(Event),
     /// Only marks the event of a child, which shows that the source's statement has ended.
@@ -81,16 +89,17 @@ pub(in crate::sink) enum Cascade {
 
 /// What the copy's actions have done in the latest source transaction.
 #[derive(Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about a transaction")]
 pub(in crate::sink) struct Effects {
     pub(in crate::sink) transaction: Option<i64>,
     has_cascaded: bool,
+    has_propagated: bool,
     has_changed_keys: bool,
     /// The partitioned tables whose deletes have reached rows, by their roots.
     moved: BTreeMap<i64, Arc<Table>>,
     /// The roots that the planned rows insert into. A postponed delete follows the insert of its move.
     inserted: BTreeSet<i64>,
-    /// For each root, the deletes that found no row, less the inserts that found one.
-    surplus: BTreeMap<i64, (Arc<Table>, i64)>,
+    balances: Balances,
     /// The rows that an update has not found and that the source must still delete, by [`row_hash`].
     awaited_deletes: BTreeMap<u64, Arc<Table>>,
     /// Whether the sink has stopped waiting for the transaction. A failed check is then a problem.
@@ -99,12 +108,20 @@ pub(in crate::sink) struct Effects {
 }
 
 impl Effects {
-    pub(in crate::sink) const fn has_reached_rows(&self) -> bool {
-        self.has_cascaded || self.has_changed_keys
+    /// Whether an action has reached a row.
+    pub(in crate::sink) const fn has_acted(&self) -> bool {
+        self.has_cascaded || self.has_propagated || self.has_changed_keys
     }
 
-    pub(in crate::sink) const fn set_committed(&mut self) {
-        self.is_committed = self.has_reached_rows();
+    /// Whether the rest of the transaction can still show that an action was wrong.
+    pub(in crate::sink) fn awaits_events(&self) -> bool {
+        self.has_cascaded
+            || self.has_changed_keys
+            || self.has_propagated && self.balances.without_events().is_some()
+    }
+
+    pub(in crate::sink) fn set_committed(&mut self) {
+        self.is_committed = self.awaits_events();
     }
 
     /// Returns the probes of `row`, and assumes that its actions reach rows. So the caller plans with
@@ -116,6 +133,7 @@ impl Effects {
         records: &[SinkRecord],
         cascade: Cascade,
         is_divided: bool,
+        is_counted: bool,
     ) -> Vec<Probe> {
         let (record, found) = (&records[row.record].record, &row.table.dependencies);
         let mut probes = Vec::new();
@@ -126,7 +144,7 @@ impl Effects {
         if is_active && changes_key_by_delete(row, records) {
             probes.push(Probe::Forbidden);
         }
-        let Some(mut event) = event(row, records) else { return probes };
+        let Some(mut event) = row.event else { return probes };
         if self.transaction != row.transaction {
             *self = Self { transaction: row.transaction, ..Self::default() };
         }
@@ -137,16 +155,23 @@ impl Effects {
             probes.push(Probe::FollowsParent);
         }
         let is_checked = match event {
-            Event::Insert => self.may_be_displaced(row) || self.completes_move(row),
+            Event::Insert => self.completes_move(row),
             Event::Update if row.may_be_deleted => true,
             Event::Update => self.must_find(row) && !change::awaits_snapshot(record),
-            Event::Echo | Event::Delete => self.may_be_displaced(row),
+            Event::Echo => self.may_be_displaced(row),
+            Event::Delete => false,
         };
         probes.extend(is_checked.then_some(Probe::Finds(event)));
         self.inserted.extend((event == Event::Insert).then(|| row.table.root()));
-        if is_active && has_unverifiable_action(row, event, change::reordered(record)) {
+        if !is_active || !needs_verification(row) {
+            return probes;
+        }
+        if is_unverifiable(event, change::reordered(record)) {
             probes.push(Probe::Reordered);
-        } else if is_active && event == Event::Delete && found.has_delete_action {
+            return probes;
+        }
+        probes.extend((!is_counted).then_some(Probe::Uncounted));
+        if event == Event::Delete {
             // Debezium does not mark the deletes of a partitioned table, so the copy's layout counts too.
             let may_be_move =
                 found.is_partition || record.headers.iter().any(headers::is_partitioned);
@@ -157,9 +182,13 @@ impl Effects {
                 self.note_cascade(row, may_be_move);
                 probes.push(Probe::Cascades { may_be_move });
             }
-        } else if is_active && event != Event::Insert && may_change_keys(row) {
-            self.has_changed_keys = true;
-            probes.push(Probe::Propagates);
+        } else {
+            self.has_changed_keys |= may_change_keys(row);
+            for to_keys in [false, true] {
+                let is_such = |key: &Referrer| key.has_update_action && key.is_in_key == to_keys;
+                let has_such = found.referrers.iter().any(is_such);
+                probes.extend(has_such.then_some(Probe::Propagates { to_keys }));
+            }
         }
         probes
     }
@@ -192,26 +221,47 @@ impl Effects {
                 ));
                 return Err(Fault { error, cause: Cause::WrongAction });
             }
+            (Probe::Uncounted, 1..) => {
+                return Err(without_events(&format!("a child of table {}", row.table.name)));
+            }
             (Probe::Cascades { may_be_move }, 1..) => self.note_cascade(row, may_be_move),
-            (Probe::Propagates, 1..) => self.has_changed_keys = true,
+            (Probe::Propagates { to_keys: false }, 1..) => self.has_propagated = true,
+            (Probe::Propagates { to_keys: true }, 1..) => self.has_changed_keys = true,
             (Probe::FollowsParent, _) => _ = self.confirm_deletes(row),
             (Probe::Finds(Event::Insert), _) if self.completes_move(row) => self.reject(
-                &row.table,
+                &row.table.name,
                 "an ON DELETE action has run, but an insert follows in the same transaction, so the \
                  source may only have moved the row to another partition",
             )?,
-            (Probe::Finds(Event::Insert), 1..) => self.add_surplus(row, -1),
-            (Probe::Finds(Event::Delete), 0) => self.add_surplus(row, 1),
             (Probe::Finds(Event::Update), 0) if row.may_be_deleted => self.await_delete(row)?,
             (Probe::Finds(Event::Update | Event::Echo), 0) if self.must_find(row) => {
-                self.reject(&row.table, MISSED_UPDATE)?;
+                self.reject(&row.table.name, MISSED_UPDATE)?;
             }
             (Probe::Finds(Event::Echo), 2..) if !self.has_changed_keys => {
-                self.reject(&row.table, "both keys of a key change have a row")?;
+                self.reject(&row.table.name, "both keys of a key change have a row")?;
             }
             _ => {}
         }
         Ok(count)
+    }
+
+    /// Receives the counters before or after the span that has the rows of `statement`.
+    pub(in crate::sink) fn check_counters(
+        &mut self,
+        statement: &Statement<'_>,
+        counters: &Counters,
+        reading: &Reading,
+    ) -> Result<(), Fault> {
+        if statement.count == Count::AfterSpan {
+            self.balances.end(counters, reading, statement.rows);
+            return Ok(());
+        }
+        self.enter(statement.rows[0].transaction)?;
+        if !self.has_acted() {
+            self.balances = Balances::default();
+        }
+        self.balances.start(counters, reading);
+        Ok(())
     }
 
     /// Precedes a row of `transaction`, which may show that the previous one has ended.
@@ -227,19 +277,19 @@ impl Effects {
     /// Follows the last row of the transaction.
     pub(in crate::sink) fn finish(&mut self) -> Result<(), Fault> {
         if let Some((_, table)) = std::mem::take(&mut self.awaited_deletes).pop_first() {
-            self.reject(&table, MISSED_UPDATE)?;
+            self.reject(&table.name, MISSED_UPDATE)?;
         }
-        let mut tables = std::mem::take(&mut self.surplus).into_values();
-        tables.find(|(_, surplus)| *surplus != 0).map_or(Ok(()), |(table, _)| {
-            self.reject(
-                &table,
-                "an action has changed keys before the source deleted or inserted a row",
-            )
-        })
+        let balances = std::mem::take(&mut self.balances);
+        if let Some(table) = balances.with_surplus().filter(|_| self.has_changed_keys) {
+            self.reject(&table, "an action has changed a key before the source deleted that row")?;
+        }
+        match balances.without_events().filter(|_| self.has_acted()) {
+            Some(table) => Err(without_events(&format!("table {table}"))),
+            None => Ok(()),
+        }
     }
 
-    fn reject(&mut self, table: &Table, reason: &str) -> Result<(), Fault> {
-        let name = &table.name;
+    fn reject(&mut self, name: &dyn Display, reason: &str) -> Result<(), Fault> {
         if self.is_committed {
             let message = format!(
                 "a source transaction continued after the sink had stopped waiting for it. In table \
@@ -260,7 +310,7 @@ impl Effects {
             || self.may_be_displaced(row)
             || self.awaited_deletes.len() >= MAX_AWAITED_DELETES
         {
-            return self.reject(&row.table, MISSED_UPDATE);
+            return self.reject(&row.table.name, MISSED_UPDATE);
         }
         self.awaited_deletes.insert(row_hash(row), Arc::clone(&row.table));
         Ok(())
@@ -277,13 +327,6 @@ impl Effects {
     /// Takes the deletes from the parents of `row` for real ones. Returns whether there were any.
     fn confirm_deletes(&mut self, row: &Row) -> bool {
         self.moved.extract_if(.., |_, parent| row.table.refers_to(parent)).count() > 0
-    }
-
-    fn add_surplus(&mut self, row: &Row, count: i64) {
-        if self.may_be_displaced(row) {
-            let entry = self.surplus.entry(row.table.root());
-            entry.or_insert_with(|| (Arc::clone(&row.table), 0)).1 += count;
-        }
     }
 
     fn completes_move(&self, row: &Row) -> bool {
@@ -306,16 +349,15 @@ impl Effects {
     }
 }
 
-/// `None` unless the row has a streamed event of PostgreSQL, and is written by its key.
-fn event(row: &Row, records: &[SinkRecord]) -> Option<Event> {
-    row.transaction.filter(|_| row.shape.key_len > 0)?;
-    match (row.shape.operation, change::postgres_op(&records[row.record].record)?) {
-        (Operation::Insert, _) => None,
-        (Operation::ChangeKey, _) | (_, "u") => Some(Event::Update),
-        (_, "c") => Some(Event::Insert),
-        (_, "d") => Some(Event::Delete),
-        _ => None,
-    }
+/// The rejection of a transaction whose actions reach rows of `tables` that its events do not change.
+pub(super) fn without_events(tables: &str) -> Fault {
+    let error = Error::fatal(format!(
+        "the copy's referential actions would delete or change rows of {tables} that have no event in \
+         the source transaction. The source may have kept them because its foreign keys were disabled or \
+         dropped, or the rest of the transaction may be late. If that table is not captured and should \
+         follow its parent, add it to {CASCADE_TABLES}"
+    ));
+    Fault { error, cause: Cause::WrongAction }
 }
 
 fn row_hash(row: &Row) -> u64 {
@@ -326,18 +368,14 @@ fn row_hash(row: &Row) -> u64 {
 
 /// Returns the rows of one source transaction with updates that insert no row which a cascade has
 /// deleted. The delete of such a row must follow instead. `None` if that makes no difference.
-pub(in crate::sink) fn without_inserts(
-    rows: &[Row],
-    records: &[SinkRecord],
-    effects: &Effects,
-) -> Option<Vec<Row>> {
+pub(in crate::sink) fn without_inserts(rows: &[Row], effects: &Effects) -> Option<Vec<Row>> {
     let may_be_deleted = |row: &Row| {
         row.table.dependencies.is_deleted_by_cascade
             && matches!(row.shape.operation, Operation::Upsert | Operation::Update)
-            && event(row, records) == Some(Event::Update)
+            && row.event == Some(Event::Update)
     };
     let may_cascade = effects.has_cascaded && effects.transaction == rows[0].transaction
-        || rows.iter().any(|row| needs_verification(row, records));
+        || rows.iter().any(needs_verification);
     let convert = |row: &Row| {
         let mut converted = Row { may_be_deleted: may_be_deleted(row), ..row.clone() };
         if converted.may_be_deleted {
@@ -350,27 +388,23 @@ pub(in crate::sink) fn without_inserts(
 
 /// A delete can cascade through the old rows of a withheld table. A withheld change can also reach
 /// rows that are newer than it.
-fn has_unverifiable_action(row: &Row, event: Event, reordered: Option<Reordered>) -> bool {
-    let found = &row.table.dependencies;
-    match (event, reordered) {
-        (Event::Delete, Some(_)) => found.has_delete_action,
-        (Event::Update | Event::Echo, Some(Reordered::Late | Reordered::Last)) => {
-            !found.update_referrers.is_empty() && propagated(row).next().is_some()
-        }
-        _ => false,
-    }
+fn is_unverifiable(event: Event, reordered: Option<Reordered>) -> bool {
+    reordered.is_some_and(|reordered| event == Event::Delete || reordered != Reordered::Early)
 }
 
 /// Whether writing `row` can cause an action that later events must verify.
-pub(in crate::sink) fn needs_verification(row: &Row, records: &[SinkRecord]) -> bool {
-    let is_delete = row.shape.operation == Operation::Delete;
-    (is_delete && row.table.dependencies.has_delete_action || may_change_keys(row))
-        && event(row, records).is_some_and(|event| event != Event::Insert)
+pub(in crate::sink) fn needs_verification(row: &Row) -> bool {
+    match row.event {
+        Some(Event::Delete) => row.table.dependencies.has_delete_action,
+        Some(Event::Update | Event::Echo) => propagated(row).next().is_some(),
+        Some(Event::Insert) | None => false,
+    }
 }
 
 /// Whether the `ON UPDATE` actions of `row` can change the keys of other rows.
 pub(super) fn may_change_keys(row: &Row) -> bool {
-    !row.table.dependencies.key_referrers.is_empty() && propagated(row).next().is_some()
+    row.table.dependencies.referrers.iter().any(Referrer::changes_keys)
+        && propagated(row).next().is_some()
 }
 
 /// The positions of the values that `row` may change, and whose change causes an action.

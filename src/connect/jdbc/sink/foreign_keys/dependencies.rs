@@ -64,7 +64,9 @@ pub(in crate::sink) const SQL: &str = "
                JOIN pg_operator o ON o.oid = equality)) ELSE 'true' END,
            ARRAY[conrelid::text, confdeltype::text, confupdtype::text,
                  (SELECT coalesce(bool_or(indkey::int2[] && conkey), true)::text FROM pg_index
-                  WHERE indrelid = conrelid AND indisunique)], false
+                  WHERE indrelid = conrelid AND indisunique),
+                 (SELECT format('%s.%s', nspname, relname) FROM pg_class r
+                  JOIN pg_namespace n ON n.oid = relnamespace WHERE r.oid = conrelid)], false
     FROM pg_trigger JOIN pg_constraint k ON k.oid = tgconstraint
     WHERE tgrelid = ANY ((SELECT oids FROM tree)::oid[]) AND confrelid = tgrelid
     UNION
@@ -101,6 +103,29 @@ struct Unique {
     is_inexact: bool,
 }
 
+/// A foreign key to a table.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::sink) struct Referrer {
+    /// The ID of the table that has it.
+    pub(in crate::sink) child: i64,
+    /// That table's schema and name, without quotes.
+    pub(in crate::sink) child_name: String,
+    /// The SQL condition that a row of the child refers to the row `t`. It is `true` if the user cannot
+    /// see all of those rows.
+    pub(in crate::sink) condition: String,
+    pub(in crate::sink) has_delete_action: bool,
+    pub(in crate::sink) has_update_action: bool,
+    /// Whether its columns may be in a unique index of the child.
+    pub(in crate::sink) is_in_key: bool,
+}
+
+impl Referrer {
+    /// Whether its `ON UPDATE` action can change a key or another unique value.
+    pub(in crate::sink) const fn changes_keys(&self) -> bool {
+        self.has_update_action && self.is_in_key
+    }
+}
+
 #[derive(Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts from the catalog")]
 pub(in crate::sink) struct Dependencies {
@@ -121,17 +146,9 @@ pub(in crate::sink) struct Dependencies {
     /// Before PostgreSQL 15, an update that moves a row to another partition causes its `ON DELETE`
     /// actions.
     pub(in crate::sink) moves_by_delete: bool,
-    /// For each `ON DELETE` action, the SQL condition that it reaches a row from the row `t`. It is
-    /// `true` if the user cannot see all rows of the other table.
-    pub(in crate::sink) referrers: Vec<String>,
-    /// The same for each `ON UPDATE` action.
-    pub(in crate::sink) update_referrers: Vec<String>,
-    /// The same for each `ON UPDATE` action that can change a key or another unique value.
-    pub(in crate::sink) key_referrers: Vec<String>,
-    /// Whether an `ON DELETE SET DEFAULT` can do that.
+    pub(in crate::sink) referrers: Vec<Referrer>,
+    /// Whether an `ON DELETE SET DEFAULT` can change a key or another unique value.
     pub(in crate::sink) delete_changes_keys: bool,
-    /// The IDs of the tables that have a foreign key to this one.
-    pub(in crate::sink) referring_tables: Vec<i64>,
     /// The foreign keys with an `ON DELETE` action, from or to this table.
     pub(in crate::sink) actions: Vec<String>,
     pub(in crate::sink) has_rules: bool,
@@ -198,16 +215,21 @@ impl Dependencies {
         Ok(found)
     }
 
-    /// `facts` has the child's ID, the codes of both rules, and whether its columns are in a unique index.
+    /// `facts` has the child's ID, the codes of both rules, whether its columns are in a unique index,
+    /// and its name.
     fn add_referrer(&mut self, condition: String, facts: &[String]) {
-        let [child, on_delete, on_update, is_in_key] = facts else { return };
-        let [deletes, updates] = [on_delete, on_update].map(|it| matches!(&**it, "c" | "n" | "d"));
+        let [child, on_delete, on_update, is_in_key, child_name] = facts else { return };
+        let is_action = |code: &str| matches!(code, "c" | "n" | "d");
         let is_in_key = is_in_key == "true";
-        self.referring_tables.extend(child.parse::<i64>());
         self.delete_changes_keys |= is_in_key && on_delete == "d";
-        self.update_referrers.extend(updates.then(|| condition.clone()));
-        self.key_referrers.extend((is_in_key && updates).then(|| condition.clone()));
-        self.referrers.extend(deletes.then_some(condition));
+        self.referrers.push(Referrer {
+            child: child.parse().unwrap_or_default(),
+            child_name: child_name.clone(),
+            condition,
+            has_delete_action: is_action(on_delete),
+            has_update_action: is_action(on_update),
+            is_in_key,
+        });
     }
 
     /// Adds an index of MySQL.
@@ -215,29 +237,24 @@ impl Dependencies {
         self.uniques.push(Unique { columns, is_deferrable: false, is_inexact });
     }
 
-    /// Adds a foreign key of MySQL with its `ON DELETE` and `ON UPDATE` rules. `referring` has its
-    /// columns if this table is the child. If it is the parent, `referenced` has its columns, the
-    /// condition for [`Self::referrers`], and the child's ID.
+    /// Adds a foreign key of MySQL. `referring` has its columns if this table is the child, and
+    /// `referenced` has those of the parent if it is the parent.
     pub(in crate::sink) fn add_foreign_key(
         &mut self,
         name: &str,
-        rules: [&String; 2],
+        key: Referrer,
+        cascades: bool,
         referring: Option<Vec<String>>,
-        referenced: Option<(Vec<String>, String, i64)>,
+        referenced: Option<Vec<String>>,
     ) {
-        let [on_delete, on_update] = rules.map(|it| it == "CASCADE" || it.starts_with("SET"));
-        let cascades = rules[0] == "CASCADE";
         self.has_foreign_key = true;
         self.is_deleted_by_cascade |= referring.is_some() && cascades;
-        self.inherited.extend(referring.filter(|_| on_update).unwrap_or_default());
-        self.actions.extend(on_delete.then(|| name.to_owned()));
-        if let Some((columns, referrer, child)) = referenced {
-            self.has_delete_action |= on_delete;
-            self.update_referrers.extend(on_update.then(|| referrer.clone()));
-            self.key_referrers.extend(on_update.then(|| referrer.clone()));
-            self.referrers.extend(on_delete.then_some(referrer));
-            self.referring_tables.push(child);
-            self.propagated.extend(columns.into_iter().filter(|_| on_update));
+        self.inherited.extend(referring.filter(|_| key.has_update_action).unwrap_or_default());
+        self.actions.extend(key.has_delete_action.then(|| name.to_owned()));
+        if let Some(columns) = referenced {
+            self.has_delete_action |= key.has_delete_action;
+            self.propagated.extend(columns.into_iter().filter(|_| key.has_update_action));
+            self.referrers.push(key);
         }
     }
 

@@ -167,6 +167,12 @@ pub(in crate::sink) fn is_reordered(rows: &[Row], records: &[SinkRecord]) -> boo
     rows.iter().any(|row| change::reordered(&records[row.record].record).is_some())
 }
 
+pub(in crate::sink) fn table_names<'a>(
+    rows: impl IntoIterator<Item = &'a Row>,
+) -> BTreeSet<String> {
+    rows.into_iter().map(|row| row.table.name.to_string()).collect()
+}
+
 /// Returns whether rows that were written with suspended constraints may be committed.
 pub(in crate::sink) async fn verify(
     client: &Session,
@@ -175,9 +181,7 @@ pub(in crate::sink) async fn verify(
     records: &[SinkRecord],
     problems: &mut Found,
 ) -> Result<bool> {
-    let mut tables: Vec<_> = rows.iter().map(|row| row.table.name.to_string()).collect();
-    tables.sort();
-    tables.dedup();
+    let tables = Vec::from_iter(table_names(rows));
     let is_incomplete = awaits_snapshot(rows, records);
     problems.extend(tables.iter().filter(|_| is_incomplete).map(|table| unchecked(table)));
     holds(client, catalog, &tables, !is_incomplete).await
@@ -235,7 +239,7 @@ pub(in crate::sink) async fn review(
 }
 
 /// Returns false also if the user cannot read every row. The locks last until the commit.
-async fn holds(
+pub(super) async fn holds(
     session: &Session,
     catalog: &Catalog,
     tables: &[String],

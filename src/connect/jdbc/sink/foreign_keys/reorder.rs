@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use ottla_connect_api::SinkRecord;
 
-use super::actions;
+use super::actions::{self, Event};
 use crate::sink::{change, options::Operation, row::Row};
 
 /// The postponed deletes of a table and its partitions.
@@ -52,22 +52,24 @@ fn is_comparable(first: &Row, second: &Row) -> bool {
 }
 
 /// Whether [`postpone`] can keep an `ON DELETE` action from reaching a row.
-pub(in crate::sink) fn may_help(rows: &[Row], records: &[SinkRecord]) -> bool {
+pub(in crate::sink) fn may_help(rows: &[Row]) -> bool {
     let has_action = |row: &Row| row.table.dependencies.has_delete_action;
-    rows.len() > 1 && rows.iter().any(|row| has_action(row) && is_postponed(row, records))
+    rows.len() > 1 && rows.iter().any(|row| has_action(row) && is_postponed(row))
 }
 
 /// MySQL has no events for the rows that a delete reaches, so its deletes keep their place.
-fn is_postponed(row: &Row, records: &[SinkRecord]) -> bool {
-    !row.table.dependencies.referring_tables.is_empty()
-        && change::postgres_op(&records[row.record].record) == Some("d")
+fn is_postponed(row: &Row) -> bool {
+    !row.table.dependencies.referrers.is_empty() && row.event == Some(Event::Delete)
 }
 
-/// Returns the rows of one source transaction with each delete of a parent as late as possible.
+/// Returns the rows with each delete of a parent as late as possible in its source transaction.
 pub(in crate::sink) fn postpone<'a>(rows: &'a [Row], records: &[SinkRecord]) -> Vec<&'a Row> {
     let (mut ordered, mut postponed) = (Vec::with_capacity(rows.len()), Vec::<Deletes<'_>>::new());
     for (at, row) in rows.iter().enumerate() {
-        if is_postponed(row, records) {
+        if at > 0 && rows[at - 1].transaction != row.transaction {
+            release(&mut postponed, &mut ordered);
+        }
+        if is_postponed(row) {
             let root = row.table.root();
             let known = postponed.iter().position(|it| it.rows[0].table.root() == root);
             let index = known.unwrap_or_else(|| {

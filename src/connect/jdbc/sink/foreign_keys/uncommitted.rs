@@ -3,14 +3,19 @@
 //!
 //! Invariant: no offset is committed beyond the first record of the open transaction.
 
+use std::collections::BTreeSet;
+
 use ottla_connect_api::{Error, Origin, Result, SinkOffsets};
 use tokio::time::Instant;
 
-use super::{actions::Effects, held, integrity};
+use super::{
+    actions::{self, Effects},
+    held, integrity,
+};
 use crate::{
     connection::{not_data, within},
     session::{Dialect, Fault, Session},
-    sink::{options::Options, writer::TIMEOUT},
+    sink::{options::Options, table::Catalog, writer::TIMEOUT},
 };
 
 #[derive(Default)]
@@ -19,6 +24,8 @@ pub(in crate::sink) struct Uncommitted {
     effects: Effects,
     /// The first offset of each partition. Empty if no transaction is open.
     starts: SinkOffsets,
+    /// The tables that were written with suspended foreign keys, and are verified at the commit.
+    unchecked: BTreeSet<String>,
     last_write: Option<Instant>,
     is_discarded: bool,
 }
@@ -34,6 +41,10 @@ impl Uncommitted {
 
     pub(in crate::sink) fn is_open(&self) -> bool {
         !self.starts.is_empty()
+    }
+
+    pub(in crate::sink) fn has_unchecked_tables(&self) -> bool {
+        !self.unchecked.is_empty()
     }
 
     /// The source transaction whose rows are uncommitted.
@@ -67,6 +78,7 @@ impl Uncommitted {
         client: &Session,
         effects: Effects,
         origins: impl Iterator<Item = &Origin>,
+        unchecked: BTreeSet<String>,
     ) -> Result<(), Fault> {
         if client.dialect() == Dialect::Postgres {
             client.execute("SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED").await?;
@@ -77,6 +89,7 @@ impl Uncommitted {
         for Origin { partition, offset } in origins {
             self.starts.entry(partition.clone()).or_insert(*offset);
         }
+        self.unchecked.extend(unchecked);
         (self.effects, self.last_write) = (effects, Some(Instant::now()));
         Ok(())
     }
@@ -91,6 +104,7 @@ impl Uncommitted {
     pub(in crate::sink) async fn commit(
         &mut self,
         client: &Session,
+        catalog: &Catalog,
         options: &Options,
     ) -> Result<()> {
         if !self.is_open() {
@@ -100,7 +114,17 @@ impl Uncommitted {
             return Err(Error::fatal("its source transaction was rolled back"));
         }
         let mut effects = self.effects.clone();
-        effects.finish().map_err(|it| integrity::suggest_for_action(&it.error, false, options))?;
+        let advise = |fault: Fault| integrity::suggest_for_action(&fault.error, false, options);
+        effects.finish().map_err(advise)?;
+        let tables = Vec::from_iter(self.unchecked.iter().cloned());
+        if !tables.is_empty()
+            && !within(TIMEOUT, integrity::holds(client, catalog, &tables, true)).await?
+        {
+            return Err(advise(actions::without_events(&format!(
+                "a child of table {}",
+                tables.join(" or ")
+            ))));
+        }
         // PostgreSQL reports no error for the COMMIT of an aborted transaction.
         let sql = client.dialect().choose("SELECT; COMMIT", "COMMIT");
         within(TIMEOUT, async { Ok(client.execute(sql).await?) }).await.map_err(not_data)?;

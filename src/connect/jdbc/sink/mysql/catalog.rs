@@ -13,7 +13,7 @@ use crate::{
     mysql::Session,
     session::{Fault, TextRow},
     sink::{
-        foreign_keys::dependencies::Dependencies,
+        foreign_keys::dependencies::{Dependencies, Referrer},
         locks,
         table::{Column, Generation, MARK, Table, TableName},
         widening::Kind,
@@ -26,6 +26,8 @@ const FOREIGN_KEY_AGE: Duration = Duration::from_secs(if cfg!(test) { 0 } else {
 
 struct ForeignKey {
     name: String,
+    /// Qualified, without quotes.
+    child_name: String,
     /// Quoted and qualified.
     child: String,
     parent: String,
@@ -36,13 +38,21 @@ struct ForeignKey {
 }
 
 impl ForeignKey {
-    /// The condition that a row of the child refers to the row `t`.
-    fn referrer(&self) -> Result<String> {
+    fn referrer(&self) -> Result<Referrer> {
         let mut equal = Vec::new();
         for (own, other) in &self.columns {
             equal.push(format!("c.{} = t.{}", quote_identifier(own)?, quote_identifier(other)?));
         }
-        Ok(format!("EXISTS (SELECT 1 FROM {} c WHERE {})", self.child, equal.join(" AND ")))
+        let is_action = |rule: &str| rule == "CASCADE" || rule.starts_with("SET");
+        let (child, equal) = (&self.child, equal.join(" AND "));
+        Ok(Referrer {
+            child: locks::key(&[child]),
+            child_name: self.child_name.clone(),
+            condition: format!("EXISTS (SELECT 1 FROM {child} c WHERE {equal})"),
+            has_delete_action: is_action(&self.on_delete),
+            has_update_action: is_action(&self.on_update),
+            is_in_key: true,
+        })
     }
 }
 
@@ -108,13 +118,12 @@ impl Catalog {
             let (is_child, is_parent) = (key.child == own, key.parent == own);
             if is_child || is_parent {
                 let (child_columns, parent_columns) = key.columns.iter().cloned().unzip();
-                let child_id = locks::key(&[&key.child]);
-                let referenced = is_parent.then_some((parent_columns, key.referrer()?, child_id));
                 dependencies.add_foreign_key(
                     &key.name,
-                    [&key.on_delete, &key.on_update],
+                    key.referrer()?,
+                    key.on_delete == "CASCADE",
                     is_child.then_some(child_columns),
-                    referenced,
+                    is_parent.then_some(parent_columns),
                 );
             }
         }
@@ -182,6 +191,7 @@ impl Catalog {
             Ok(ForeignKey {
                 name: format!("{} of {child}", first.text(2)),
                 parent: quote_table(first.text(3), first.text(4))?,
+                child_name: format!("{}.{}", first.text(0), first.text(1)),
                 child,
                 columns: parts.iter().map(|it| (owned(it.text(5)), owned(it.text(6)))).collect(),
                 on_delete: owned(first.text(7)),

@@ -7,16 +7,16 @@ use super::*;
 use crate::sink::foreign_keys::held::{MAX_RECORDS, MAX_TRIAL_ROWS};
 
 /// Two customers, each with an order that has a line.
-const ORDERS: &str = "CREATE TABLE pc (id int PRIMARY KEY); \
+pub(super) const ORDERS: &str = "CREATE TABLE pc (id int PRIMARY KEY); \
     CREATE TABLE po (id int PRIMARY KEY, cid int, \
         FOREIGN KEY (cid) REFERENCES pc (id) ON DELETE CASCADE ON UPDATE CASCADE); \
     CREATE TABLE pl (id int PRIMARY KEY, oid_ int, \
         FOREIGN KEY (oid_) REFERENCES po (id) ON DELETE CASCADE); \
     INSERT INTO pc VALUES (1), (2); INSERT INTO po VALUES (1, 1), (2, 2); \
     INSERT INTO pl VALUES (1, 1), (2, 2)";
-const ORDER_ROWS: &str =
+pub(super) const ORDER_ROWS: &str =
     "SELECT * FROM pc ORDER BY id; SELECT * FROM po ORDER BY id; SELECT * FROM pl ORDER BY id";
-const UNTOUCHED: [&str; 6] = ["1", "2", "1|1", "2|2", "1|1", "2|2"];
+pub(super) const UNTOUCHED: [&str; 6] = ["1", "2", "1|1", "2|2", "1|1", "2|2"];
 const REPARENTED: [&str; 5] = ["2", "1|2", "2|2", "1|1", "2|2"];
 
 /// Three documents with one row on each level. The key of a section contains its document.
@@ -31,7 +31,7 @@ const DOCUMENTS: &str = "CREATE TABLE doc (id int PRIMARY KEY); \
     INSERT INTO par VALUES (3, 3, 1), (2, 2, 1), (1, 1, 1); \
     INSERT INTO word VALUES (3, 3), (2, 2), (1, 1)";
 
-fn delete(table: &str, id: i32) -> Record {
+pub(super) fn delete(table: &str, id: i32) -> Record {
     change(1, table, "d", id, &[])
 }
 
@@ -40,7 +40,7 @@ fn reparented() -> Record {
     change(1, "po", "u", 1, &[("cid", int(2))])
 }
 
-fn next_transaction() -> Record {
+pub(super) fn next_transaction() -> Record {
     change(2, "pc", "d", -1, &[])
 }
 
@@ -56,7 +56,7 @@ fn section(op: &str, doc: i32) -> Record {
     Record { key, ..change(1, "sec", op, 1, &[("doc", int(doc))]) }
 }
 
-fn moved(delete: Record, create: Record) -> [Record; 2] {
+pub(super) fn moved(delete: Record, create: Record) -> [Record; 2] {
     let headers = vec![Header { name: "__debezium.newkey".into(), data: text("") }];
     [Record { headers, ..delete }, create]
 }
@@ -65,11 +65,15 @@ fn document_key(old: i32, new: i32) -> [Record; 2] {
     moved(delete("doc", old), change(1, "doc", "c", new, &[]))
 }
 
+pub(super) async fn tasks(setup: &str) -> Vec<(Fixture, Sink)> {
+    tasks_with(setup, REPLICA).await
+}
+
 /// A task for each database, of which the first has a user who cannot suspend foreign keys.
-async fn tasks(setup: &str) -> Vec<(Fixture, Sink)> {
+pub(super) async fn tasks_with(setup: &str, keys: &str) -> Vec<(Fixture, Sink)> {
     let mut tasks = Vec::new();
     for db in databases(setup).await {
-        let mut keys = REPLICA.to_owned();
+        let mut keys = keys.to_owned();
         if tasks.is_empty() {
             keys += &format!(" | ottla.progress.table=none | {}", db.new_user().await);
         }
@@ -85,7 +89,7 @@ async fn put_in_parts(task: &mut Sink, records: Vec<Record>, size: usize, tolera
     }
 }
 
-async fn durable(task: &mut Sink, consumed: i64) -> i64 {
+pub(super) async fn durable(task: &mut Sink, consumed: i64) -> i64 {
     task.pre_commit(&[(partition(), consumed)].into()).await.unwrap()[&partition()]
 }
 
@@ -149,7 +153,7 @@ async fn a_delete_that_misses_a_row_with_a_cascaded_key_needs_the_privilege() {
 async fn a_cascade_waits_only_if_it_reaches_rows_without_events() {
     let cascade = [delete("pc", 1), delete("po", 1), delete("pl", 1)];
     for length in 1..=3 {
-        for (db, mut task) in tasks(ORDERS).await {
+        for (db, mut task) in tasks_with(ORDERS, &following("po,pl")).await {
             put(&mut task, cascade[..length].to_vec()).await;
             assert_eq!(db.sql(ORDER_ROWS).await == UNTOUCHED, length < 3);
             time_out(&mut task).await;
@@ -163,7 +167,7 @@ async fn a_cascade_waits_only_if_it_reaches_rows_without_events() {
 async fn a_long_transaction_commits_at_its_end() {
     let partitioned = Record { headers: vec![headers::partitioned()], ..delete("pc", 1) };
     // The cascade shows that the insert completes no move.
-    let rest = vec![delete("po", 1), change(1, "pc", "c", 3, &[])];
+    let rest = vec![delete("po", 1), delete("pl", 1), change(1, "pc", "c", 3, &[])];
     let records = [vec![partitioned], filler(), rest].concat();
     let end = i64::try_from(records.len()).unwrap();
     for is_last in [false, true] {
@@ -189,10 +193,15 @@ async fn a_long_transaction_whose_cascade_was_wrong_is_rolled_back() {
     let records = [vec![change(0, "pc", "d", -1, &[]), delete("pc", 1)], filler()].concat();
     let end = i64::try_from(records.len()).unwrap();
     for tolerates_errors in [false, true] {
-        for (db, mut task) in tasks(ORDERS).await {
+        for (index, (db, mut task)) in tasks(ORDERS).await.into_iter().enumerate() {
             put_in_parts(&mut task, records.clone(), records.len(), tolerates_errors).await;
             let rest = numbered(end, [reparented(), next_transaction()]);
             assert_eq!(task.put(rest, tolerates_errors).await, Ok(Vec::new()));
+            // In MySQL, the sink has suspended the foreign keys instead of running the cascade.
+            if index > 0 {
+                assert_eq!(db.sql(ORDER_ROWS).await, REPARENTED);
+                continue;
+            }
             assert_contains(&task.take_failed_topics()[0].error, "turn off the foreign keys");
             assert_eq!(durable(&mut task, end + 2).await, 1);
             task.close(&[partition()]).await.unwrap();
@@ -258,11 +267,12 @@ async fn a_delete_may_reach_a_row_by_both_set_null_and_cascade() {
 async fn an_update_that_misses_its_row_is_not_dropped_without_its_delete() {
     let records = [anonymized(), vec![tombstone(0); MAX_RECORDS]].concat();
     let end = i64::try_from(records.len()).unwrap();
-    for (db, mut task) in tasks(COMMENTS).await {
+    for (index, (db, mut task)) in tasks(COMMENTS).await.into_iter().enumerate() {
         put(&mut task, records.clone()).await;
         let rest = numbered(end, [delete("cmt", 2), change(2, "cust", "d", -1, &[])]);
         assert_eq!(task.put(rest, false).await, Ok(Vec::new()));
-        assert_contains(&task.take_failed_topics()[0].error, "before the source updated it");
+        let cause = if index == 0 { "before the source updated it" } else { "that have no event" };
+        assert_contains(&task.take_failed_topics()[0].error, cause);
         assert_eq!(db.sql(COMMENT_ROWS).await, ["1", "1", "1"]);
     }
 }

@@ -134,7 +134,7 @@ async fn a_key_change_whose_create_event_is_bad_does_not_cascade() {
         CREATE TABLE c (parent int, FOREIGN KEY (parent) REFERENCES t (id) ON DELETE CASCADE); \
         INSERT INTO t (id) VALUES (1), (2); INSERT INTO c VALUES (1), (2)";
     for db in databases(TABLES).await {
-        let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+        let mut task = start(&db, &DEBEZIUM, &following("c")).await;
         let moved = key_change("t", 1, 5, &[("name", text("ab  "))]);
         let records =
             moved.into_iter().chain([change(2, "t", "d", 2, &[]), change(3, "t", "c", 9, &[])]);
@@ -266,7 +266,7 @@ async fn a_delete_is_no_move_if_it_has_cascaded_or_another_table_gets_the_insert
         let log = "CREATE TABLE log (id int PRIMARY KEY) PARTITION BY RANGE (id);
             CREATE TABLE logs PARTITION OF log DEFAULT";
         let db = Fixture::new(&format!("{PLAIN} {FAMILY}; {TRIGGER}; {log}")).await;
-        let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+        let mut task = start(&db, &DEBEZIUM, &following("c,g")).await;
         put(&mut task, [vec![partitioned_delete(1)], rest, vec![next_transaction()]].concat())
             .await;
         assert!(db.sql("SELECT id FROM t WHERE id = 1").await.is_empty());
@@ -375,7 +375,7 @@ async fn a_cascade_within_a_partitioned_table_may_precede_an_insert() {
 #[ignore = "needs PostgreSQL"]
 async fn a_delete_waits_with_the_delete_of_its_partitioned_child() {
     let db = Fixture::new(TWO_FAMILIES).await;
-    let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+    let mut task = start(&db, &DEBEZIUM, &following("g")).await;
     let child = Record { headers: vec![headers::partitioned()], ..change(1, "c", "d", 2, &[]) };
     let records = [partitioned_delete(1), child, change(1, "t", "c", 5, &[])];
     assert_eq!(try_put(&mut task, records, true).await, Ok(Vec::new()));
@@ -389,7 +389,7 @@ async fn a_bad_insert_after_a_cascade_is_not_blamed_on_the_delete() {
     let db = Fixture::new(&format!("{TWO_FAMILIES}; ALTER TABLE t ADD CHECK (id <> 5)")).await;
     let (cascade, insert) = (change(1, "c", "d", 2, &[]), change(1, "t", "c", 5, &[]));
     let records = [partitioned_delete(1), cascade, insert, next_transaction()];
-    let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+    let mut task = start(&db, &DEBEZIUM, &following("g")).await;
     assert_contains(try_put(&mut task, records.clone(), false).await.unwrap_err(), "offset 2 of");
     assert_eq!(db.sql(ALL_ROWS).await, ["1", "3", "2|1", "4|3", "2"]);
 
@@ -404,7 +404,7 @@ async fn an_insert_after_the_wait_for_it_is_a_problem() {
     // The row 7 has no children, and the transaction 2 is not that of the delete.
     for (deleted, transaction, is_reported) in [(1, 1, true), (1, 2, false), (7, 1, false)] {
         for db in databases(&format!("{TWO_FAMILIES}; INSERT INTO t VALUES (7)")).await {
-            let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+            let mut task = start(&db, &DEBEZIUM, &following("c,g")).await;
             put(&mut task, [change(1, "t", "c", 8, &[]), partitioned_delete(deleted)]).await;
             time_out(&mut task).await;
             assert_eq!(db.sql("SELECT id FROM g").await.is_empty(), deleted == 1);

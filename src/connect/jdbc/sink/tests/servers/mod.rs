@@ -1,6 +1,7 @@
 //! Tests of the sink against a real server.
 
 mod actions;
+mod balance;
 mod dropped;
 mod evolution;
 mod exact;
@@ -33,6 +34,11 @@ const UPSERT: &str = "insert.mode=upsert | pk.mode=record_key | delete.enabled=t
 const REPLICA: &str = "insert.mode=upsert | primary.key.mode=record_key | delete.enabled=true \
     | collection.name.format=${source.table} | schema.evolution=basic";
 const UNCHANGED: &str = "__debezium_unavailable_value";
+
+/// The keys of a replica whose `tables` have no events.
+fn following(tables: &str) -> String {
+    format!("{REPLICA} | ottla.cascade.tables={tables}")
+}
 
 fn partition() -> Partition {
     Partition { topic: "t".into(), partition: 0 }
@@ -156,10 +162,14 @@ async fn put(task: &mut Sink, records: impl IntoIterator<Item = Record>) {
 
 /// Ends the task's wait for more records.
 async fn time_out(task: &mut Sink) {
+    assert_eq!(try_time_out(task).await, Ok(Vec::new()));
+}
+
+async fn try_time_out(task: &mut Sink) -> Result<Vec<(i64, String)>, Error> {
     tokio::time::pause();
     tokio::time::advance(std::time::Duration::from_secs(6)).await;
     tokio::time::resume();
-    put(task, []).await;
+    try_put(task, [], false).await
 }
 
 /// The message with which the task rejects `record`.

@@ -186,7 +186,7 @@ async fn a_source_transaction_that_is_valid_only_as_a_whole_is_not_divided() {
 #[ignore = "needs PostgreSQL"]
 async fn cascades_across_partitions_are_reported() {
     let db = Fixture::new(TREE).await;
-    let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+    let mut task = start(&db, &DEBEZIUM, &following("t")).await;
     put(&mut task, [change(1, "t", "d", 1, &[])]).await;
     time_out(&mut task).await;
     assert_eq!(problems(&task), "");
