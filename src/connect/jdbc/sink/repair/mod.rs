@@ -226,7 +226,9 @@ impl Repairs {
             if is_open(stored) {
                 stored.reload(&to.client, &to.progress).await?;
             }
-            if is_open(stored) && running.check(stored, is_awaited(stored), report) {
+            // The owner of a partition without a `Begin` does not know of the repair.
+            let must_report = is_awaited(stored) || stored.repair.lacks_begin();
+            if is_open(stored) && running.check(stored, must_report, report) {
                 discard(stored, to).await?;
             }
             let key = stored.problem("repairing");

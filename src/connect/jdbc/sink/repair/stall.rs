@@ -38,7 +38,7 @@ impl StallTimer {
     }
 
     /// Raises or withdraws the problem. `is_awaited` is whether the repair needs more records from this
-    /// task. Returns whether a user has dismissed the problem.
+    /// task, or from one that does not know of it. Returns whether a user has dismissed the problem.
     pub(super) fn check(&mut self, stored: &Stored, is_awaited: bool, report: &Report) -> bool {
         let (key, id) = (problem_key(stored), stored.repair.id.to_string());
         let is_dismissed = report.is_accepted(&key, &id);

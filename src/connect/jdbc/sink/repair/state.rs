@@ -94,6 +94,12 @@ impl Repair {
         !self.is_published && self.awaited().any(|awaited| awaited == partition)
     }
 
+    /// Whether some partition has not reached the latest repair's `Begin`.
+    pub(super) fn lacks_begin(&self) -> bool {
+        let has_begun = |partition| self.cursors.get(&partition).is_some_and(|it| it.id == self.id);
+        !self.is_published && !(0..self.partitions).all(has_begun)
+    }
+
     /// The offset of the partition's last `Begin`, and the history that was stored with it.
     pub(super) fn last_begin(&self, partition: i32) -> Option<(i64, Option<&str>)> {
         self.cursors.get(&partition).map(|cursor| (cursor.offset, cursor.history.as_deref()))

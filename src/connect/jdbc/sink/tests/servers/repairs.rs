@@ -192,6 +192,21 @@ async fn a_busy_topic_hides_no_abandoned_repair_and_a_discard_leaves_a_problem()
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and MySQL"]
+async fn a_task_past_its_end_reports_a_stall_only_if_another_partition_lacks_its_begin() {
+    for has_begin in [false, true] {
+        for db in databases("").await {
+            let (mut first, mut second) = (Owner::new(&db, 0).await, Owner::new(&db, 1).await);
+            first.put([marker(1, Begin, 2), upsert(0, "staged"), marker(1, End, 2)]).await;
+            second.put(has_begin.then(|| marker(1, Begin, 2))).await;
+            pass_stall_timeout().await;
+            first.put([]).await;
+            assert_eq!(first.problems().contains(STALLED), !has_begin, "{}", first.problems());
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
 async fn a_user_can_discard_a_repair_only_while_it_has_stalled() {
     async fn stall(owner: &mut Owner) {
         owner.put([]).await;
