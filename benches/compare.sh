@@ -65,6 +65,7 @@ for need in ${needs#needs:}; do
     need_ottla
     have "$OTTLA_BIN" || { echo "OTTLA_BIN=$OTTLA_BIN is not an executable; correct or unset it" >&2; exit 2; }
     ;;
+  kcat) need_kcat ;;
   openssl) apt_install openssl ;;
   perf) have perf || apt_install linux-perf ;;
   xfs) PATH=$PATH:/usr/sbin:/sbin have mkfs.xfs || apt_install xfsprogs ;;

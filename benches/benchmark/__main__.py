@@ -26,14 +26,17 @@ from .rows import (
     COLUMNS,
     CURVE_ROWS,
     DEFAULTS,
-    EQUAL,
     LOAD_KINDS,
     PAGE_ROWS,
     ROWS,
     SYSTEMS,
+    VOLUME,
     Kind,
+    Row,
     page_cells,
+    passes,
     select,
+    with_baselines,
 )
 
 ROOT = Path(__file__).parents[2]
@@ -100,11 +103,17 @@ def base(text: str) -> Base:
     return Base(binary=os.path.abspath(path))
 
 
+def row_help(row: Row) -> str:
+    if row.successor:
+        return f"{row.name} (selects {row.successor})"
+    return row.name + " (only if named)" * row.opt_in + f" (only if LOADS has `{VOLUME}`)" * row.on_volumes
+
+
 def parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="scripts/compare",
         description="Benchmarks Ottla against Apache Kafka with stock clients. See docs/benchmarks/methods.md.",
-        epilog="rows: " + ", ".join(row.name + " (only if named)" * row.opt_in for row in ROWS),
+        epilog="rows: " + ", ".join(map(row_help, ROWS)),
     )
     add = parser.add_argument
     add("seconds", metavar="SECONDS_PER_RUN", nargs="?", type=at_least(1), help="default: 5, or 4 with --against")
@@ -121,6 +130,9 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         add(flag, metavar="KEY=VALUE", type=setting, action="append", default=[], help=f"a node setting for {nodes}")
     add("--network", choices=NETWORKS, help="default: ethernet, a network namespace with an MTU of 1,500, if permitted")
     add("--xfs", action="store_true", help="put the data on XFS, on a loop device in TMPDIR; needs root")
+    add("--volume-percent", metavar="N", type=at_least(1), default=100, help="scales both limits of the volumes")
+    add("--second-volume", metavar="KEY", help="gives each Ottla node a second volume, and sets KEY to its directory")
+    add("--backlog", metavar="MIB", type=at_least(1), help="what a row reads, moves or recovers; default: by row")
     add("--go-linger", metavar="MS", type=at_least(0), help="replaces franz-go's default linger of 10 ms")
     add("--lead-in", metavar="SECONDS", type=at_least(0), help="the load before each measurement; default: by row")
     add("--warm-up", metavar="SECONDS", type=at_least(0), help="for the JVMs; default: until Kafka's compiler is quiet")
@@ -128,6 +140,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     add("--perf", metavar="DIRECTORY", type=Path, help="profile Ottla's nodes during each load with perf record")
     add("--output", metavar="FILE", type=Path, help="for the raw results; default: a new file in OTTLA_CACHE/compare")
     add("--render", metavar="FILE", type=Path, nargs="+", help="merge and print saved results instead of measuring")
+    add("--worst-first", action="store_true", help="also list all loads, from the worst ratio to Kafka to the best")
     add("--write-docs", action="store_true", help="also write the tables of docs/benchmarks/results.md")
     # Prints what scripts/compare has to install for these arguments.
     add("--needs", action="store_true", help=argparse.SUPPRESS)
@@ -140,6 +153,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     if options.compares_builds:
         if options.systems or options.write_docs or (options.against and options.alone):
             parser.error("--against and --alone exclude each other, --systems and --write-docs")
+        if options.worst_first:
+            parser.error("--worst-first ranks the ratios to Kafka; leave out --against and --alone")
         options.systems = [BASE, "ottla"] if options.against else ["ottla"]
     if options.set_base and not options.against:
         parser.error("--set-base needs --against")
@@ -157,9 +172,14 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     if not options.selection:
         rows = "row of the page" if options.page else "row"
         parser.error(f"{options.loads!r} selects no {rows} in these columns; --help lists the rows")
+    if not options.compares_builds:
+        options.selection = with_baselines(options.selection)
+    options.on_volumes = any(BY_NAME[name].on_volumes for name in options.selection)
+    if (options.second_volume or options.volume_percent != 100) and not options.on_volumes:
+        parser.error("--second-volume and --volume-percent need a row on volumes, such as volume-100")
     others = [name for name in options.selection if BY_NAME[name].kind not in LOAD_KINDS]
     if options.compares_builds and others:
-        parser.error(f"--against and --alone run only throughput and latency rows; leave out {', '.join(others)}")
+        parser.error(f"--against and --alone run only the rows with a load; leave out {', '.join(others)}")
     if options.against and options.needs and options.rounds < MIN_ROUNDS:
         print(f"warning: there will be no verdict; set ROUNDS to at least {MIN_ROUNDS}", file=sys.stderr)
     if options.pairs and not options.against:
@@ -185,14 +205,16 @@ def needs(options: argparse.Namespace) -> list[str]:
     kinds, loads = {row.kind for row in rows}, [row for row in rows if row.kind in LOAD_KINDS]
     # A Java tool finds the controller in these rows.
     kills = bool(kinds & {Kind.FAILOVER, Kind.SCALE})
+    tools = {row.tool for row in rows}
     needed = {
         "confluent-kafka": True,
         "java": "kafka" in options.systems or kills or any(row.java for row in loads),
         "librdkafka": any(not row.go for row in loads),
         "franz-go": any(row.go for row in loads),
         "cluster-plane": Kind.QUIC in kinds,
-        "ottla": "ottla" in options.systems and bool(kinds - {Kind.MACHINE, Kind.QUIC}),
-        "openssl": any(EQUAL.name in columns for columns in options.selection.values()),
+        "ottla": "cli" in tools or ("ottla" in options.systems and bool(kinds - {Kind.MACHINE, Kind.QUIC})),
+        "kcat": "kcat" in tools,
+        "openssl": any(has_tls for has_tls, _ in passes(options.selection)),
         "perf": bool(options.perf),
         "xfs": options.xfs,
     }
@@ -216,8 +238,10 @@ def command_line(options: argparse.Namespace) -> str:
     words += [] if options.warm_up is None else ["--warm-up", str(options.warm_up)]
     for flag, values in (("--set", options.set), ("--set-new", options.set_new), ("--set-base", options.set_base)):
         words += [word for value in values for word in (flag, value)]
-    for flag, value in (("--go-linger", options.go_linger), ("--lead-in", options.lead_in)):
-        words += [] if value is None else [flag, str(value)]
+    for name in ("go_linger", "lead_in", "backlog", "second_volume"):
+        value = getattr(options, name)
+        words += [] if value is None else [f"--{name.replace('_', '-')}", str(value)]
+    words += ["--volume-percent", str(options.volume_percent)] if options.volume_percent != 100 else []
     words += ["--network", LOOPBACK] if LOOPBACK in (options.network, options.inside) else []
     words += ["--xfs"] if options.xfs else []
     words += ["--perf", "profiles"] if options.perf else []
@@ -241,7 +265,7 @@ def versions(with_ottla: bool) -> str:
 
 def enter_testbed(options: argparse.Namespace) -> None:
     """Replaces this process with the same command in the run's namespaces."""
-    words, obstacle = testbed.launcher(options.network, options.xfs)
+    words, obstacle = testbed.launcher(options.network, options.xfs, options.on_volumes)
     if obstacle:
         print(f"warning: using plain loopback, which favours Ottla, because {obstacle}", file=sys.stderr, flush=True)
     network = LOOPBACK if obstacle else options.network or ETHERNET
@@ -290,7 +314,7 @@ def main() -> int:
             raise BenchmarkError("the page takes no results of --against or --alone; leave those files out")
         reports = [BuildReport(run).text() for run in runs if run.builds]
         if with_kafka := [run for run in runs if not run.builds]:
-            reports.append(Report(with_kafka).text())
+            reports.append(Report(with_kafka, options.worst_first).text())
         print("\n\n".join(reports))
         if options.write_docs:
             write_page(runs, ROOT / "docs" / "benchmarks" / "results.md")

@@ -6,16 +6,22 @@ from dataclasses import dataclass, replace
 
 from .intervals import CONFIDENCE, MIN_ROUNDS, RESOLUTION, Interval, rounds_to_resolve
 from .results import LOOPBACK, Measurement, Metrics, Rounds, Run
-from .rows import BASE, BY_NAME, DEFAULT_POLICY, Kind, Row
+from .rows import BASE, BY_NAME, DEFAULT_POLICY, Row, is_rate
 from .tables import MISSING, failures, figure, legend, marks, number, table
 
 LABELS = {BASE: "base", "ottla": "new"}
 SPEED = {
     "mib_per_s": "MiB/s",
+    "operations_per_s": "Operations/s",
+    "ready_s": "s until ready",
+    "ready_read_mib": "MiB read until ready",
+    "ready_cpu_s": "CPU s until ready",
     "p50_ms": "p50 ms",
     "p99_ms": "p99 ms",
     "broker_cpu_s_per_gib": "CPU s per GiB",
     "cpu_us_per_request": "CPU µs per request",
+    "broker_cpu_us_per_operation": "CPU µs per operation",
+    "client_cpu_s_per_gib": "Client CPU s per GiB",
     "broker_cores": "Cores",
     "client_cores": "Client cores",
     "broker_rss_mib": "RSS MiB",
@@ -95,7 +101,7 @@ class Comparison:
     @property
     def headline(self) -> str:
         """The one metric on which the load's verdict rests."""
-        return "p50_ms" if self.row.kind is Kind.LATENCY else "mib_per_s"
+        return self.row.speed_metric
 
     def pairs(self, metric: str) -> list[tuple[float, float]]:
         """The base's and the new value in each round that has both."""
@@ -122,7 +128,7 @@ class Comparison:
         change = f"{SPEED[self.headline]} {100 * (interval.ratio - 1):+.1f} %"
         change += f" ({100 * (interval.low - 1):+.1f} to {100 * (interval.high - 1):+.1f} %) in {len(ratios)} rounds"
         if interval.shows_difference:
-            is_faster = (interval.ratio > 1) == (self.headline == "mib_per_s")
+            is_faster = (interval.ratio > 1) == is_rate(self.headline)
             return f"new is {'faster' if is_faster else 'slower'}. {change}"
         text = f"no difference found. {change}, so it could be up to {percent(interval.largest_change)}"
         if (needed := rounds_to_resolve(ratios)) > len(ratios):
@@ -159,8 +165,8 @@ class Comparison:
 
         speed = {metric: title for metric, title in SPEED.items() if is_measured(metric)}
         lines = list(self.lines(speed, CONFIDENCE, is_paired))
-        # The rows that read a backlog have no counts.
-        if is_measured("written_mib_per_s"):
+        # The rows that start from a backlog, and the commands, have no counts.
+        if is_measured("written_mib_per_s") or is_measured("operations_per_s"):
             lines += self.lines(COSTS, COST_CONFIDENCE, is_paired)
         header = [self.label, *self.builds, *["new / base", "Interval", "Verdict"] * is_paired]
         return "\n\n".join(filter(None, [table(header, lines), "\n".join(self.by_round())]))

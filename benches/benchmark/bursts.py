@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from .counters import Counters, PerfCounter, await_idle_disk, disk_totals
 from .loads import Load, percentiles
 from .results import Metrics
+from .rows import Kind
 from .stages import NodeMetrics
 from .usage import GIB, MIB, Meter
 
@@ -31,9 +32,9 @@ class Bursts:
         self.cluster.set_policy(load.topic, load.policy)
         self.perf = stack.enter_context(PerfCounter(self.cluster.pids))
         tools, target = load.tools, (self.cluster.bootstrap, load.topic)
-        self.consumers = [
-            stack.enter_context(tools.franz_consumer(*target, "-bursts")) for _ in range(load.row.consumers)
-        ]
+        self.consumers = (
+            [stack.enter_context(tools.franz_consumers(*target, load.row, "-from-start"))] if load.row.consumers else []
+        )
         self.producer = stack.enter_context(tools.franz_producers(*target, load.row, "-bursts"))
         self.clients = [self.producer, *self.consumers]
         # The records and seconds of each measured burst.
@@ -47,7 +48,8 @@ class Bursts:
 
         def finished() -> bool:
             has_ended = len(progress.burst_seconds) > bursts
-            return has_ended and all(consumer.progress.records >= progress.records for consumer in self.consumers)
+            expected = progress.records * self.load.row.consumers
+            return has_ended and all(consumer.progress.records >= expected for consumer in self.consumers)
 
         self.producer.program.send(str(max(round(1000 * seconds), 1)))
         self.load.wait("the end of a burst", finished, self.clients)
@@ -61,7 +63,7 @@ class Bursts:
 
     def start(self) -> None:
         self.node_metrics = NodeMetrics(self.cluster.metrics_urls)
-        self.counters = Counters(self.cluster.pids, self.cluster.directory, self.perf)
+        self.counters = Counters(self.cluster.pids, self.cluster.disks, self.perf)
         self.counters.pause_shared()
         self.meter = Meter(self.cluster.pids, [client.pid for client in self.clients])
         self.started = time.monotonic()
@@ -81,10 +83,14 @@ class Bursts:
         self.cluster.check()
         written, seconds = sum(records for records, _ in self.samples), sum(length for _, length in self.samples)
         metrics = self.meter.metrics(seconds, GIB) | self.counters.stop(seconds) | self.node_metrics.stop(seconds)
-        metrics = self.load.with_rates(metrics, written, written * len(self.consumers))
+        metrics = self.load.with_rates(metrics, written, written * self.load.row.consumers)
+        metrics |= self.load.check_work(self.producer, 0, self.consumers)
         if "disk_bytes_per_s" in metrics:
             metrics["late_disk_bytes_per_s"] = self.late_disk_bytes / seconds
         for number, (records, length) in enumerate(self.samples, 1):
             metrics[f"burst.{number}.seconds"] = length
-            metrics[f"burst.{number}.mib_per_s"] = records * self.load.row.record_bytes / MIB / length
+            if self.load.row.kind is Kind.REQUESTS:
+                metrics[f"burst.{number}.operations_per_s"] = records / length
+            else:
+                metrics[f"burst.{number}.mib_per_s"] = records * self.load.row.record_bytes / MIB / length
         return metrics | percentiles(self.clients[-1].progress.latencies_us(self.started, time.monotonic()))

@@ -1,8 +1,6 @@
 """The stock clients: their command lines, their processes and the parsing of their output."""
 
 import bisect
-import json
-import random
 import re
 import signal
 import subprocess
@@ -14,14 +12,28 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
+from .payloads import Payloads
 from .results import BenchmarkError
-from .rows import Row
+from .rows import Kind, Row
 from .tls import Certificates
 from .usage import MIB
 
 REPORT_INTERVAL_MS = "100"
 STOP_TIMEOUT_S = 30
 JAVA_BUFFER_BYTES = 32 * MIB
+# Larger records are so few that a sample of their acknowledgements would be empty.
+SAMPLED_RECORD_BYTES = 16 << 10
+
+
+@dataclass(frozen=True)
+class Batches:
+    """What franz-go's compressing producers have sent."""
+
+    count: int
+    records: int
+    records_with_codec: int
+    plain_bytes: int
+    sent_bytes: int
 
 
 @dataclass
@@ -31,11 +43,12 @@ class Progress:
     # When each report arrived, and the total of acknowledged or consumed records at that time.
     times: list[float] = field(default_factory=list)
     totals: list[int] = field(default_factory=list)
-    # The duration that rdkafka_performance reports, from its first record.
+    # The duration that the tool reports. A consumer's starts at its first record.
     elapsed_s: float = 0.0
     latency_lines: list[tuple[float, str]] = field(default_factory=list)
     # How long each of franz-go's bursts took.
     burst_seconds: list[float] = field(default_factory=list)
+    batches: Batches | None = None
     error: str | None = None
     last_message: str = ""
 
@@ -110,9 +123,17 @@ def parse_franz(progress: Progress, at: float, line: str) -> None:
         progress.latency_lines.append((at, "latency" + line[report.end() :]))
         progress.add(at, int(report[1]))
     elif burst := re.fullmatch(r"burst (\d+)", line):
-        progress.burst_seconds.append(int(burst[1]) / 1e6)
+        progress.elapsed_s = int(burst[1]) / 1e6
+        progress.burst_seconds.append(progress.elapsed_s)
+    elif re.fullmatch(r"batches( \d+){5}", line):
+        progress.batches = Batches(*map(int, line.split()[1:]))
     else:
         progress.error = progress.error or line
+
+
+def parse_command(progress: Progress, _: float, line: str) -> None:
+    """A command reports no progress, and its exit status shows whether it failed."""
+    progress.last_message = f"{progress.last_message} {line}"[-300:]
 
 
 class Program:
@@ -120,6 +141,7 @@ class Program:
 
     def __init__(self, command: list[str], on_line: Callable[[str], None]) -> None:
         self.on_line = on_line
+        self.started = self.ended = time.monotonic()
         self.process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
         )
@@ -133,6 +155,7 @@ class Program:
                 # A killed process may leave half a line.
                 if line.endswith("\n"):
                     self.on_line(line.rstrip())
+        self.ended = time.monotonic()
 
     def send(self, line: str) -> None:
         print(line, file=self.process.stdin, flush=True)
@@ -169,6 +192,12 @@ class Client:
             raise BenchmarkError(f"{self.name} failed: {self.progress.error}")
         if self.program.finished and not may_finish:
             raise BenchmarkError(f"{self.name} exited early: {self.progress.last_message}")
+
+    def reported_seconds(self) -> float:
+        """Of a tool that has finished."""
+        if not self.progress.elapsed_s:
+            raise BenchmarkError(f"{self.name} exited without a result: {self.progress.last_message}")
+        return self.progress.elapsed_s
 
     def interrupt(self) -> None:
         """Lets the tool write its files and exit."""
@@ -215,19 +244,6 @@ class JavaClient(Client):
             self.program.kill()
 
 
-def sample_payloads(record_bytes: int) -> str:
-    """JSON events, one per line, which lz4 compresses about as well as application data."""
-    generator = random.Random(0)
-    words = [generator.randbytes(4).hex() for _ in range(200)]
-
-    def event() -> str:
-        identifier, amount = generator.randbytes(8).hex(), generator.randrange(100_000)
-        return json.dumps({"id": identifier, "customer": generator.choice(words), "amount": amount, "state": "shipped"})
-
-    events_per_record = record_bytes // 64 + 1
-    return "\n".join("".join(event() for _ in range(events_per_record))[:record_bytes] for _ in range(4096))
-
-
 @dataclass
 class Tools:
     """Starts clients. They use their default settings, except as commented here."""
@@ -242,6 +258,10 @@ class Tools:
     hosts: dict[str, Program] = field(default_factory=dict)
     # If set, producers and consumers use TLS.
     certificates: Certificates | None = None
+
+    @property
+    def payloads(self) -> Payloads:
+        return Payloads(self.work)
 
     @property
     def java_security(self) -> list[str]:
@@ -293,25 +313,32 @@ class Tools:
         # The default pause at a full queue, one second, would dominate the result.
         return self.rdkafka("the librdkafka consumer", bootstrap, topic, arguments, ["fetch.queue.backoff.ms=1"])
 
-    def franz(self, name: str, bootstrap: str, topic: str, *options: str) -> Client:
-        command = [self.franz_load, "-brokers", bootstrap, "-topic", topic, *options]
-        return ProcessClient(name, parse_franz, command + ([f"-ca={self.certificates.ca}"] if self.certificates else []))
+    def franz(self, load: str, bootstrap: str, topic: str, clients: int, *options: str) -> Client:
+        """One process for all the clients."""
+        command = [self.franz_load, f"-load={load}", f"-brokers={bootstrap}", f"-topic={topic}", f"-clients={clients}"]
+        command += [f"-ca={self.certificates.ca}"] if self.certificates else []
+        return ProcessClient(f"the Go load `{load}`", parse_franz, [*command, *options])
+
+    def franz_values(self, row: Row) -> list[str]:
+        values = [f"-values={self.payloads.events(row.record_bytes)}"] if row.events else []
+        return [f"-record-bytes={row.record_bytes}", *values]
 
     def franz_producers(self, bootstrap: str, topic: str, row: Row, *flags: str) -> Client:
-        """One process, with a client for each of the row's producers."""
-        options = [f"-producers={row.producers}", f"-record-bytes={row.record_bytes}", f"-rate={row.rate}", *flags]
-        linger_ms = self.go_linger_ms if row.linger_ms else 0
+        options = [*self.franz_values(row), f"-rate={row.rate}", f"-compression={row.compression}"]
+        options += [f"-sync-records={row.sync_records}", f"-leader-ack={row.leader_ack}"]
+        # A synchronous batch needs the linger to stay whole, and does not wait for its end.
+        linger_ms = 0 if not row.linger_ms else None if row.sync_records else self.go_linger_ms
         options += [] if linger_ms is None else [f"-linger-ms={linger_ms}"]
-        return self.franz("the franz-go producer", bootstrap, topic, *options)
+        if row.record_bytes > SAMPLED_RECORD_BYTES or (row.kind is Kind.LATENCY and not row.consumers):
+            options.append("-ack-sampling=1")
+        return self.franz(row.action, bootstrap, topic, row.producers, *options, *flags)
 
-    def franz_consumer(self, bootstrap: str, topic: str, *flags: str) -> Client:
-        return self.franz("the franz-go consumer", bootstrap, topic, *flags)
+    def franz_consumers(self, bootstrap: str, topic: str, row: Row, *flags: str) -> Client:
+        return self.franz("consume", bootstrap, topic, row.consumers, *flags)
 
     def java_producer(self, bootstrap: str, topic: str, row: Row) -> Client:
         # With --record-size, the tool spends most of its time on drawing random bytes.
-        payloads = self.work / f"payloads-{row.record_bytes}"
-        if not payloads.exists():
-            payloads.write_text(sample_payloads(row.record_bytes))
+        payloads = self.payloads.fragments(row.record_bytes)
         arguments = ["--bootstrap-server", bootstrap, "--topic", topic, "--payload-file", str(payloads)]
         arguments += ["--num-records", str(10**11), "--throughput", str(row.rate or -1)]
         arguments += ["--reporting-interval", REPORT_INTERVAL_MS]

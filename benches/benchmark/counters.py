@@ -52,6 +52,13 @@ def disk_totals(directory: Path, root: Path = Path("/")) -> Metrics:
     return {}
 
 
+def summed_disk_totals(directories: list[Path]) -> Metrics:
+    """Each directory must be on another device. Has only the counts that all devices have."""
+    first, *others = map(disk_totals, directories)
+    shared = [name for name in first if all(name in totals for totals in others)]
+    return {name: sum(totals[name] for totals in (first, *others)) for name in shared}
+
+
 def parse_netstat(text: str) -> Metrics:
     """The IPv4 packets that a network namespace has received, as they would be on a wire."""
     lines = [line.split() for line in text.splitlines() if line.startswith("IpExt:")]
@@ -132,8 +139,8 @@ class PerfCounter:
 class Counters:
     """Counts from its creation until `stop`. A source that is unavailable leaves its metrics out."""
 
-    def __init__(self, pids: list[int], directory: Path, perf: PerfCounter | None) -> None:
-        self.pids, self.directory, self.perf = pids, directory, perf
+    def __init__(self, pids: list[int], disks: list[Path], perf: PerfCounter | None) -> None:
+        self.pids, self.disks, self.perf = pids, disks, perf
         # Reading every thread's status takes long enough to need a clock of its own.
         self.switches_read, self.switches = time.monotonic(), context_switches(pids)
         if perf:
@@ -144,7 +151,7 @@ class Counters:
         self.resume_shared()
 
     def shared_totals(self) -> Metrics:
-        return disk_totals(self.directory) | packet_totals()
+        return summed_disk_totals(self.disks) | packet_totals()
 
     def resume_shared(self) -> None:
         self.shared_before = self.shared_totals()

@@ -53,6 +53,14 @@ def await_partitions(cluster: Cluster, event: str, topics: list[str], holds: Cal
         cluster.until(event, all_hold)
 
 
+def await_leaving(cluster: Cluster, node: int, topics: list[str]) -> None:
+    await_partitions(cluster, "the ISRs to shrink", topics, lambda partition: node not in partition.isrs)
+
+
+def await_rejoining(cluster: Cluster, node: int, topics: list[str]) -> None:
+    await_partitions(cluster, "the node to rejoin the ISRs", topics, lambda partition: node in partition.isrs)
+
+
 def kill_and_restart(cluster: Cluster, node: int, topics: list[str]) -> Metrics:
     """Measures until every partition has a leader, until a write succeeds, and until the node is in sync again."""
     cluster.connect(without=node)
@@ -70,10 +78,10 @@ def kill_and_restart(cluster: Cluster, node: int, topics: list[str]) -> Metrics:
         await_partitions(cluster, "new leaders", topics, lambda partition: partition.leader not in (-1, node))
         new_leaders_s = time.monotonic() - killed
     next_write_s = acknowledged.result() - killed
-    await_partitions(cluster, "the ISRs to shrink", topics, lambda partition: node not in partition.isrs)
+    await_leaving(cluster, node, topics)
     restarted = time.monotonic()
     cluster.start_node(node)
-    await_partitions(cluster, "the node to rejoin the ISRs", topics, lambda partition: node in partition.isrs)
+    await_rejoining(cluster, node, topics)
     return {"new_leaders_s": new_leaders_s, "next_write_s": next_write_s, "rejoin_s": time.monotonic() - restarted}
 
 

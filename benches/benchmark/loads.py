@@ -1,7 +1,6 @@
-"""The rows that put a load on a topic: throughput, reads of a backlog, and latency."""
+"""The rows whose clients put a load on a topic: throughput, requests, reads of a backlog, and latency."""
 
 import os
-import shutil
 import signal
 import subprocess
 import time
@@ -10,26 +9,28 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from . import checks
 from .clients import Client, Tools
 from .cluster import Cluster
 from .counters import Counters, PerfCounter
 from .machine import evict
 from .results import BenchmarkError, Metrics
-from .rows import Kind, Row
+from .rows import COMMIT, PRODUCE, Kind, Row
 from .stages import NodeMetrics
-from .steady_state import Compilers, Writeback
-from .throttle import Throttle
+from .steady_state import WRITTEN_SHARE, WRITTEN_SHARE_ON_VOLUMES, Compilers, Writeback
 from .usage import GIB, MIB, Meter, is_client_limited
 
 SAMPLE_INTERVAL_S = 0.25
 # A load stops before it leaves less disk space than this.
 RESERVED_BYTES = 5 * GIB
 DISK_FULL = f"less than {RESERVED_BYTES // GIB} GiB of disk space is left; shorten the runs or set TMPDIR"
-BACKLOG_MIB_PER_SECOND_OF_RUN = 150
-# A client that reaches less than this share of the offered records has fallen behind.
+# A backlog of small batches needs this many producers, because each has one batch in flight.
+SYNCHRONOUS_FILLERS = 64
+# A client, or a volume, that takes less than this share of the offered records has fallen behind.
 KEEPING_UP = 0.9
 FIRST_RECORDS_PER_PARTITION = 8
-FRANZ_BUFFER_RECORDS = 50_000
+# franz-go's buffer, which the load limits for records above 1 KiB.
+FRANZ_BUFFER_RECORDS, FRANZ_BUFFER_BYTES = 50_000, 50_000 << 10
 # The longest wait for a load's writes to reach the disk. It ends earlier if the measurement would lack space.
 WRITEBACK_LIMIT_S = 90
 
@@ -72,19 +73,20 @@ class Load:
     detailed: bool = False
     # Extends the lead-in of a throughput row until the writes reach the disk.
     awaits_writeback: bool = False
+    # Replaces the row's size of a backlog, unless it is 0.
+    backlog_mib: int = 0
 
-    def measure(self) -> Metrics:
+    @contextmanager
+    def prepared(self) -> Iterator[ExitStack]:
+        """Applies the flush policy and the volumes' limits. The stack is for the measurement's clients."""
         self.cluster.set_policy(self.topic, self.policy)
         with ExitStack() as stack:
-            if self.row.disk_operations:
-                throttle = Throttle.plan(self.cluster.directory, self.row.disk_operations)
-                stack.enter_context(throttle.applied(self.cluster.pids))
-            if self.row.kind is Kind.QUEUE:
-                return self.work_through_queue()
-            return self.read_backlog(stack) if self.row.kind is Kind.BACKLOG else self.stream(stack)
+            for volume in self.cluster.volumes:
+                stack.enter_context(volume.limited())
+            yield stack
 
     def disk_is_full(self) -> bool:
-        return shutil.disk_usage(self.cluster.directory).free < RESERVED_BYTES
+        return self.cluster.free_bytes() < RESERVED_BYTES
 
     def wait(self, event: str, happened: Callable[[], bool], running: list[Client]) -> None:
         def check() -> bool:
@@ -100,9 +102,12 @@ class Load:
     @property
     def first_records(self) -> int:
         """The first write to each log is slow, and franz-go's requests are large enough for that to take seconds."""
-        if not self.row.go:
+        row = self.row
+        if not row.go:
             return 1
-        return FIRST_RECORDS_PER_PARTITION * self.row.partitions if self.row.rate else FRANZ_BUFFER_RECORDS
+        if row.rate or row.sync_records or row.kind is Kind.REQUESTS:
+            return FIRST_RECORDS_PER_PARTITION * max(row.partitions, row.producers, row.consumers)
+        return min(FRANZ_BUFFER_RECORDS, FRANZ_BUFFER_BYTES // row.record_bytes)
 
     def lead_in(self, clients: list[Client]) -> None:
         first = self.first_records
@@ -112,14 +117,15 @@ class Load:
 
     def await_writeback(self, clients: list[Client]) -> bool:
         """Returns false if the writes still stay in the page cache."""
-        directory, writeback = self.cluster.directory, Writeback()
+        cluster = self.cluster
+        writeback = Writeback(WRITTEN_SHARE_ON_VOLUMES if cluster.volumes else WRITTEN_SHARE)
         deadline, is_steady = time.monotonic() + WRITEBACK_LIMIT_S, False
-        least_free_bytes = (shutil.disk_usage(directory).free + RESERVED_BYTES) / 2
+        least_free_bytes = (cluster.free_bytes() + RESERVED_BYTES) / 2
 
         def has_ended() -> bool:
             nonlocal is_steady
-            is_steady = writeback.sample(time.monotonic(), directory)
-            return is_steady or time.monotonic() >= deadline or shutil.disk_usage(directory).free < least_free_bytes
+            is_steady = writeback.sample(time.monotonic(), cluster.disks)
+            return is_steady or time.monotonic() >= deadline or cluster.free_bytes() < least_free_bytes
 
         self.wait("the writes to reach the disk", has_ended, clients)
         return is_steady
@@ -145,8 +151,12 @@ class Load:
         row, tools, target = self.row, self.tools, (self.cluster.bootstrap, self.topic)
         ack_file = tools.work / "ack-latencies"
         perf = stack.enter_context(PerfCounter(self.cluster.pids)) if self.detailed else None
+        records_before = self.cluster.records(self.topic) if row.go else 0
+        # Only if they all start at the same offsets does the consumers' total show that none has missed a record.
+        reads_all = row.consumers > 1
         if row.go:
-            consumers = [stack.enter_context(tools.franz_consumer(*target)) for _ in range(row.consumers)]
+            flag = f"-from-start={reads_all}"
+            consumers = [stack.enter_context(tools.franz_consumers(*target, row, flag))] if row.consumers else []
             producers = [stack.enter_context(tools.franz_producers(*target, row))]
         elif row.java:
             consumers = [stack.enter_context(tools.java_consumer(*target)) for _ in range(row.consumers)]
@@ -166,7 +176,7 @@ class Load:
         with self.profiled():
             compilers = self.compilers()
             node_metrics = NodeMetrics(self.cluster.metrics_urls if self.detailed else [])
-            counters = Counters(self.cluster.pids, self.cluster.directory, perf)
+            counters = Counters(self.cluster.pids, self.cluster.disks, perf)
             meter, start = Meter(self.cluster.pids, pids), time.monotonic()
             # On a fast machine, a shorter window is better than none.
             while (left := start + self.seconds - time.monotonic()) > 0 and not self.disk_is_full():
@@ -188,22 +198,55 @@ class Load:
             client.check()
 
         metrics = self.with_rates(metrics, window.records(producers), window.records(consumers))
+        if row.go:
+            metrics |= self.finish(producers[0], records_before, consumers if reads_all else [])
         if row.kind is Kind.THROUGHPUT:
+            if self.cluster.volumes and metrics.get("disk_bytes_per_replica_byte", 1) < KEEPING_UP:
+                # Whatever the lead-in was, the page cache has then hidden the volumes' limit.
+                metrics["unwritten"] = True
             acks = producers[0].progress.latencies_us(window.start, window.end)
             return metrics | (percentiles(acks) if acks else {})
-        if consumers:
-            return metrics | percentiles(consumers[0].progress.latencies_us(window.start, window.end))
+        if consumers or row.go:
+            return metrics | percentiles((consumers or producers)[0].progress.latencies_us(window.start, window.end))
         # The file has one line per acknowledgement, and is complete only after a clean exit.
         first, last = (round(producers[0].progress.records_at(at)) for at in (window.start, window.end))
         producers[0].interrupt()
         return metrics | percentiles([int(line) for line in ack_file.read_text().split()[first:last]])
 
+    def finish(self, producer: Client, records_before: int, consumers: list[Client]) -> Metrics:
+        """Stops franz-go's producers, and checks what they have reported."""
+
+        def has_stopped() -> bool:
+            producer.check()
+            return bool(producer.progress.burst_seconds)
+
+        producer.program.send("stop")
+        self.cluster.until("the last acknowledgements", has_stopped)
+        return self.check_work(producer, records_before, consumers)
+
+    def check_work(self, producer: Client, records_before: int, consumers: list[Client]) -> Metrics:
+        """The producer must be idle, and the consumers must have started at the beginning."""
+        total = records_before + producer.progress.records
+        checks.stored(self.cluster, self.row, self.topic, total)
+        for consumer in consumers:
+            checks.consumed(self.cluster, consumer, total * self.row.consumers)
+        return checks.batches(self.row, producer.progress.batches)
+
     def with_rates(self, measured: Metrics, written: float, read: float) -> Metrics:
-        """Adds what follows from the numbers of records. `measured` has the CPU time as if they were one GiB."""
+        """Adds what follows from the clients' totals. `measured` has the CPU time as if they were one GiB."""
         row, metrics, seconds = self.row, dict(measured), measured["seconds"]
         delivered = read if row.consumers else written
         if not delivered:
             raise BenchmarkError("no record completed during the measurement")
+        if row.kind is not Kind.LATENCY:
+            metrics["client_limited"] = is_client_limited(metrics)
+        if row.kind is Kind.REQUESTS:
+            metrics["operations_per_s"] = written / seconds
+            metrics["broker_cpu_us_per_operation"] = 1e6 * metrics["broker_cores"] * seconds / written
+            if row.action == COMMIT:
+                del metrics["broker_cpu_s_per_gib"]
+                return metrics | {"requests_per_s": metrics["operations_per_s"]}
+            written = delivered = written * row.sync_records
         metrics["broker_cpu_s_per_gib"] *= GIB / ((written + read) * row.record_bytes)
         metrics["mib_per_s"] = delivered * row.record_bytes / MIB / seconds
         metrics["written_mib_per_s"] = written * row.record_bytes / MIB / seconds
@@ -211,10 +254,8 @@ class Load:
         if "disk_bytes_per_s" in metrics and written:
             replica_bytes = written * row.record_bytes * self.cluster.nodes
             metrics["disk_bytes_per_replica_byte"] = metrics["disk_bytes_per_s"] * seconds / replica_bytes
-        offered = row.rate * seconds if row.rate else written
+        offered = row.rate * row.producers * seconds if row.rate else written
         metrics["behind"] = delivered < KEEPING_UP * offered * max(row.consumers, 1)
-        if row.kind is Kind.THROUGHPUT:
-            metrics["client_limited"] = is_client_limited(metrics)
         return metrics
 
     def run_to_end(self, client: Client, records: int, others: list[Client], meter: Meter | None = None) -> None:
@@ -229,17 +270,44 @@ class Load:
         if client.progress.records < records:
             raise BenchmarkError(f"{client.name} exited after {client.progress.records} of {records} records")
 
+    def backlog_records(self) -> int:
+        """Fewer than requested if the disk lacks the space."""
+        spare = (self.cluster.free_bytes() - RESERVED_BYTES) // (2 * self.cluster.nodes)
+        if self.backlog_mib * MIB > spare:
+            raise BenchmarkError(f"the disk has space for a backlog of {max(spare, 0) // MIB} MiB; lower --backlog")
+        wanted = (self.backlog_mib or self.seconds * self.row.backlog_mib) * MIB
+        return int(max(min(wanted, spare), MIB)) // self.row.record_bytes
+
+    def fill(self, records: int, *flags: str) -> None:
+        """Appends records with the row's values, batches and client."""
+        cluster, target = self.cluster, (self.cluster.bootstrap, self.topic)
+        row = replace(self.row, rate=0, action=PRODUCE, producers=SYNCHRONOUS_FILLERS if self.row.sync_records else 1)
+        total = cluster.records(self.topic) + records
+        if row.go:
+            filler = self.tools.franz_producers(*target, row, f"-records={records}", *flags)
+        else:
+            filler = self.tools.rdkafka_producer(*target, row, "-c", str(records))
+        with filler:
+            self.run_to_end(filler, records, [])
+        checks.stored(cluster, row, self.topic, total)
+        os.sync()
+
     def write_backlog(self) -> int:
         """Returns the number of records."""
-        row, cluster = replace(self.row, rate=0), self.cluster
-        spare = (shutil.disk_usage(cluster.directory).free - RESERVED_BYTES) // (2 * cluster.nodes)
-        records = int(max(min(self.seconds * BACKLOG_MIB_PER_SECOND_OF_RUN * MIB, spare), MIB)) // row.record_bytes
-        with self.tools.rdkafka_producer(cluster.bootstrap, self.topic, row, "-c", str(records)) as filler:
-            self.run_to_end(filler, records, [])
-        os.sync()
+        records = self.backlog_records()
+        self.fill(records)
         return records
 
-    def work_through_queue(self) -> Metrics:
+    def time_job(self, records: int, job: Callable[[Meter], float]) -> Metrics:
+        """Measures work on a fixed number of records. `job` samples the meter, and returns its duration."""
+        with self.profiled():
+            compilers, meter = self.compilers(), Meter(self.cluster.pids, [])
+            seconds, size = job(meter), records * self.row.record_bytes
+            metrics = meter.metrics(seconds, size)
+        metrics |= compilers.metrics(metrics["broker_cores"] * seconds)
+        return metrics | {"mib_per_s": size / MIB / seconds}
+
+    def work_through_queue(self, _: ExitStack) -> Metrics:
         """Measures a new share group while it consumes the middle of a backlog."""
         row, cluster = self.row, self.cluster
         group, records = cluster.create_share_group(), self.write_backlog()
@@ -268,6 +336,12 @@ class Load:
             "client_limited": is_client_limited(metrics),
         }
 
+    def backlog_consumers(self, records: int) -> Client:
+        target = (self.cluster.bootstrap, self.topic, self.row)
+        if self.row.go:
+            return self.tools.franz_consumers(*target, "-from-start", f"-records={records}")
+        return self.tools.rdkafka_consumer(*target, "-c", str(records))
+
     def read_backlog(self, stack: ExitStack) -> Metrics:
         """Writes a backlog and reads it repeatedly, beside a producer if the row has a rate."""
         row, cluster, bootstrap = self.row, self.cluster, self.cluster.bootstrap
@@ -289,12 +363,13 @@ class Load:
                     for directory in cluster.log_directories(self.topic):
                         for segment in directory.glob("*.log"):
                             evict(segment)
-                with self.tools.rdkafka_consumer(bootstrap, self.topic, row, "-c", str(records)) as consumer:
-                    self.run_to_end(consumer, records, writers, meter)
+                with self.backlog_consumers(records) as consumer:
+                    self.run_to_end(consumer, records * row.consumers, writers, meter)
                 # The tool's own duration leaves out connecting and closing.
                 end = consumer.progress.times[-1]
-                passes.append(Window(end - consumer.progress.elapsed_s, end))
-            read_bytes, seconds = len(passes) * records * row.record_bytes, sum(one.seconds for one in passes)
+                passes.append(Window(end - consumer.reported_seconds(), end))
+            read_bytes = len(passes) * row.consumers * records * row.record_bytes
+            seconds = sum(one.seconds for one in passes)
             written = Window(start, time.monotonic()).records(writers)
             metrics = meter.metrics(seconds, read_bytes + written * row.record_bytes)
         metrics |= {"mib_per_s": read_bytes / MIB / seconds, "client_limited": is_client_limited(metrics)}

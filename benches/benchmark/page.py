@@ -38,7 +38,7 @@ Cells = list[tuple[Row, Cell]]
 def publishable(measurement: Measurement) -> Measurement:
     """Drops the metrics that depend on a warm JVM, unless it was warm."""
     is_warm = not measurement.metrics.get("cold", True)
-    if is_warm or measurement.system != "kafka" or BY_NAME[measurement.row].kind not in LOAD_KINDS:
+    if is_warm or measurement.system != "kafka" or not BY_NAME[measurement.row].needs_warm_jvm:
         return measurement
     return replace(measurement, metrics={name: value for name, value in measurement.metrics.items() if name == MEMORY})
 

@@ -2,18 +2,18 @@
 
 from .machine import DISK_WRITE_PATHS
 from .results import DISK_LIMIT, Cell, Rounds, divide, find_latest
-from .rows import Kind, Row
+from .rows import Kind, Row, is_rate
 from .tables import MISSING, number, table
 
 EXPLANATION = "Ottla's value divided by Kafka's in each round, with the worst round in bold:"
-# The heading of each ratio, with its metric in throughput rows and in latency rows.
-CLAIMS = {
-    "Throughput": ("mib_per_s", None),
-    "p50": (None, "p50_ms"),
-    "p99": (None, "p99_ms"),
-    "CPU": ("broker_cpu_s_per_gib", "broker_cores"),
-    "Memory": ("broker_rss_mib", "broker_rss_mib"),
-}
+HEADINGS = ("Throughput", "p50", "p99", "CPU", "Memory")
+
+
+def claims(row: Row) -> tuple[str | None, ...]:
+    """The row's metric under each of the HEADINGS."""
+    throughput = row.speed_metric if is_rate(row.speed_metric) else None
+    latencies = ("p50_ms", "p99_ms") if row.kind in (Kind.LATENCY, Kind.REQUESTS) else (None, None)
+    return throughput, *latencies, row.cpu_metric, "broker_rss_mib"
 
 
 def by_round(cell: Cell, metric: str) -> list[float | None]:
@@ -26,7 +26,7 @@ def with_worst_in_bold(ratios: list[float | None], metric: str) -> str:
     """Without all rounds, the worst is unknown."""
     texts, known = [number(ratio) for ratio in ratios], [ratio for ratio in ratios if ratio is not None]
     if len(known) == len(ratios):
-        worst = known.index(min(known) if metric == "mib_per_s" else max(known))
+        worst = known.index(min(known) if is_rate(metric) else max(known))
         texts[worst] = f"**{texts[worst]}**"
     return ", ".join(texts)
 
@@ -35,9 +35,9 @@ def round_table(cells: list[tuple[Row, Cell]]) -> list[str]:
     lines = []
     for row, cell in cells:
         if cell.kafka.measurements and cell.ottla.measurements:
-            metrics = (pair[row.kind is Kind.LATENCY] for pair in CLAIMS.values())
+            metrics = claims(row)
             lines.append([row.title, *(with_worst_in_bold(by_round(cell, one), one) if one else "" for one in metrics)])
-    return [EXPLANATION, table(["Load", *CLAIMS], lines)] if lines else []
+    return [EXPLANATION, table(["Load", *HEADINGS], lines)] if lines else []
 
 
 def disk_limit(row: Row, cell: Cell) -> float | None:

@@ -6,11 +6,23 @@ from dataclasses import dataclass, field
 from .ratios import disk_limit, disk_share, round_table
 from .results import BenchmarkError, Cell, Rounds, Run, divide, find_cell, find_latest
 from .rows import COLUMNS, DEFAULTS, ROWS, Column, Kind, Row
+from .summary import Summary
 from .tables import MISSING, failures, figure, legend, number, table
 
 THROUGHPUT = {"mib_per_s": "MiB/s", "broker_cpu_s_per_gib": "CPU s/GiB", "broker_rss_mib": "memory MiB"}
 LATENCY = {"p50_ms": "p50 ms", "p99_ms": "p99 ms", "broker_cores": "cores"}
 QUEUE = {"records_per_s": "records/s", "broker_cpu_us_per_record": "CPU µs/record", "broker_rss_mib": "memory MiB"}
+REQUESTS = {
+    "operations_per_s": "per second",
+    "p50_ms": "p50 ms",
+    "p99_ms": "p99 ms",
+    "broker_cpu_us_per_operation": "CPU µs each",
+}
+RECOVERY = {"ready_s": "s until ready", "ready_read_mib": "MiB read", "ready_cpu_s": "CPU s"}
+COMMANDS_HEADER = ["Command", "MiB/s on Kafka", "On Ottla", "Nodes' CPU s/GiB", "Client's", "Rate to kcat", "CPU to kcat"]
+COMMANDS_EXPLANATION = (
+    "Each pair is on Kafka and on Ottla. The ratios to kcat are on Ottla, and that of CPU covers the nodes and the client."
+)
 DISK = {
     "disk_writes_per_s": "disk writes/s",
     "disk_flushes_per_s": "flushes/s",
@@ -54,6 +66,8 @@ class Report:
     """The sections that a run prints, by name."""
 
     runs: list[Run]
+    # Also lists all loads, from the one in which Ottla does worst.
+    worst_first: bool = False
     sections: dict[str, list[str]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -63,10 +77,14 @@ class Report:
         for column in COLUMNS:
             self.sections[column.name] = list(self.column(column))
         self.sections["franz-go"] = list(self.franz_go())
-        self.sections["queues"] = list(self.queues())
+        self.sections["queues"] = list(self.compared(self.cells(DEFAULTS, Kind.QUEUE), QUEUE))
+        self.sections["commands"] = list(self.commands())
+        self.sections["maintenance"] = list(self.maintenance())
         self.sections["lifecycle"] = list(self.lifecycle())
         self.sections["scale"] = list(self.scale())
         self.sections["machine"] = list(self.machine())
+        summaries = (Summary.of(self.runs, column) for column in COLUMNS)
+        self.sections["summary"] = [block for summary in summaries for block in summary.blocks(self.worst_first)]
 
     def cells(self, column: Column, *kinds: Kind, go: bool = False) -> list[tuple[Row, Cell]]:
         found = ((row, find_cell(self.runs, row.name, column)) for row in ROWS if row.kind in kinds and row.go == go)
@@ -108,19 +126,42 @@ class Report:
 
     def franz_go(self) -> Iterator[str]:
         for column in COLUMNS:
-            throughput, latency = (self.cells(column, kind, go=True) for kind in (Kind.THROUGHPUT, Kind.LATENCY))
+            throughput = self.cells(column, Kind.THROUGHPUT, Kind.BACKLOG, go=True)
+            requests, latency = (self.cells(column, kind, go=True) for kind in (Kind.REQUESTS, Kind.LATENCY))
+            cells = throughput + requests + latency
             blocks = [self.comparison(throughput, THROUGHPUT, with_clients=True)] if throughput else []
+            blocks += [self.comparison(requests, REQUESTS, with_clients=False)] if requests else []
             blocks += [self.comparison(latency, LATENCY, with_clients=False)] if latency else []
             if blocks:
                 yield from (f"**{column.title}**", *blocks, *legend("".join(blocks)))
-                yield from round_table(throughput + latency)
-                yield self.disk_use(throughput + latency)
-            yield from self.failures(throughput + latency)
+                yield from round_table(cells)
+                if writing := [(row, cell) for row, cell in cells if row.kind is not Kind.BACKLOG]:
+                    yield self.disk_use(writing)
+            yield from self.failures(cells)
 
-    def queues(self) -> Iterator[str]:
-        if cells := self.cells(DEFAULTS, Kind.QUEUE):
-            block = self.comparison(cells, QUEUE, with_clients=False)
+    def compared(self, cells: list[tuple[Row, Cell]], metrics: dict[str, str]) -> Iterator[str]:
+        if cells:
+            block = self.comparison(cells, metrics, with_clients=False)
             yield from (block, *legend(block))
+        yield from self.failures(cells)
+
+    def maintenance(self) -> Iterator[str]:
+        yield from self.compared(self.cells(DEFAULTS, Kind.ADD_REPLICAS, Kind.COMPACTION, go=True), THROUGHPUT)
+        yield from self.compared(self.cells(DEFAULTS, Kind.RECOVERY, go=True), RECOVERY)
+
+    def commands(self) -> Iterator[str]:
+        cells, lines = self.cells(DEFAULTS, Kind.COMMAND, go=True), []
+        for row, cell in cells:
+            kcat = find_cell([cell.run], row.baseline, DEFAULTS)
+            line = [row.title, *(figure(side, "mib_per_s", True) for _, side in cell.sides())]
+            for metric in ("broker_cpu_s_per_gib", "client_cpu_s_per_gib"):
+                line.append(" / ".join(figure(side, metric) for _, side in cell.sides()))
+            for metric in ("mib_per_s", "total_cpu_s_per_gib"):
+                line.append(number(divide(cell.ottla.median(metric), kcat.ottla.median(metric) if kcat else None)))
+            lines.append(line)
+        if lines:
+            block = table(COMMANDS_HEADER, lines)
+            yield from (block, COMMANDS_EXPLANATION, *legend(block))
         yield from self.failures(cells)
 
     @staticmethod

@@ -7,25 +7,34 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 from confluent_kafka import KafkaException
 
-from . import lifecycle, machine, testbed, throttle
+from . import commands, lifecycle, machine, maintenance, testbed, volumes
 from .bursts import Bursts
 from .clients import Tools
 from .cluster import RETENTION_SETTING, Build, Cluster
 from .counters import await_idle_disk
 from .loads import RESERVED_BYTES, Load
-from .results import DISK_LIMIT, ETHERNET, BenchmarkError, Measurement, Run, save
+from .results import (
+    DISK_LIMIT,
+    ETHERNET,
+    BenchmarkError,
+    Measurement,
+    Metrics,
+    Run,
+    save,
+)
 from .rows import (
     BASE,
     BY_NAME,
     DEFAULT_POLICY,
     FLUSH_TLS,
+    STREAM_KINDS,
     Kind,
     Row,
     Step,
@@ -34,7 +43,7 @@ from .rows import (
     software,
 )
 from .tls import Certificates
-from .usage import GIB
+from .usage import GIB, MIB
 
 # From this many partitions, creating and deleting a topic takes longer than measuring. A system then runs all
 # rounds on one topic.
@@ -54,7 +63,24 @@ COMPILER_LIMIT_S = 600
 DISK_LIMIT_MIB = 512
 BURST_LEAD_IN_S = 1
 FAILURES = (BenchmarkError, KafkaException, OSError, subprocess.SubprocessError)
-PROGRESS_METRICS = ("mib_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_gib", "start_s", "new_leaders_s", "create_s")
+PROGRESS_METRICS = (
+    *("mib_per_s", "operations_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_gib"),
+    *("start_s", "new_leaders_s", "create_s", "ready_s", "ready_read_mib"),
+)
+MEASUREMENTS: dict[Kind, Callable[[Load, ExitStack], Metrics]] = {
+    **dict.fromkeys(STREAM_KINDS, Load.stream),
+    Kind.BACKLOG: Load.read_backlog,
+    Kind.QUEUE: Load.work_through_queue,
+    Kind.COMMAND: commands.move_records,
+    Kind.ADD_REPLICAS: maintenance.add_replicas,
+    Kind.COMPACTION: maintenance.compact,
+    Kind.RECOVERY: maintenance.recover,
+}
+
+
+def measure(load: Load) -> Metrics:
+    with load.prepared() as stack:
+        return MEASUREMENTS[load.row.kind](load, stack)
 
 
 class Runner:
@@ -67,6 +93,9 @@ class Runner:
         self.imaged: dict[str, Cluster] = {}
         # The node settings that the current row needs.
         self.settings: list[str] = []
+        # Exists while the rows need it, and `volume_scope` ends it.
+        self.volumes: volumes.Volumes | None = None
+        self.volume_scope = ExitStack()
         self.warm_clients: set[Row] = set()
         self.started = time.monotonic()
         # The free disk space before the current topic was created.
@@ -87,14 +116,16 @@ class Runner:
             outcome = f"{'skipped' if measurement.skipped else 'FAILED'}: {measurement.error}"
         self.log(f"{label}, round {measurement.round}: {outcome}")
 
+    def describe(self, error: Exception) -> str:
+        return " ".join(str(error).replace(f"{self.work}/", "").split()) or type(error).__name__
+
     @contextmanager
     def attempt(self, measurement: Measurement) -> Iterator[None]:
         """Records a failure under `measurement`, and discards the cluster, whose state is then unknown."""
         try:
             yield
         except FAILURES as error:
-            reason = " ".join(str(error).replace(f"{self.work}/", "").split()) or type(error).__name__
-            self.record(replace(measurement, metrics={}, error=reason))
+            self.record(replace(measurement, metrics={}, error=self.describe(error)))
             self.discard(measurement.system)
             self.imaged.pop(measurement.system, None)
 
@@ -115,6 +146,8 @@ class Runner:
                 self.imaged[system] = cluster
         cluster.settings, cluster.certificates = self.settings, self.tools.certificates
         self.clusters[system] = cluster
+        if self.volumes:
+            cluster.move_to(self.volumes)
         return cluster
 
     def running(self, system: str) -> Cluster:
@@ -142,28 +175,28 @@ class Runner:
         for load, length in loads.items() if seconds else ():
             self.log(f"warming up {system} with {load.name} for {length:.0f} s")
             topic = cluster.create_topic(load.partitions)
-            Load(self.tools, cluster, load, topic, self.usual_policy(cluster), length, 0).measure()
+            measure(Load(self.tools, cluster, load, topic, self.usual_policy(cluster, row), length, 0))
             cluster.delete_topic(topic)
             self.warm_clients.add(load)
         if system == "kafka" and self.options.warm_up is None:
             # Only many small requests make the request path hot enough to be compiled in full.
             if not cluster.warm:
                 self.await_compiler(cluster, rows[-1])
-            if row.kind is not Kind.QUEUE:
+            if row.kind is not Kind.QUEUE and row.needs_warm_jvm:
                 partitions = min(row.partitions, KEYED_WARM_UP.partitions)
-                self.await_compiler(cluster, replace(row, partitions=partitions, seconds=0, disk_operations=0))
+                self.await_compiler(cluster, replace(row, partitions=partitions, seconds=0, retained_bytes=0))
         cluster.warm = True
 
     @staticmethod
-    def usual_policy(cluster: Cluster) -> str:
-        return FLUSH_TLS if cluster.certificates else DEFAULT_POLICY[cluster.system]
+    def usual_policy(cluster: Cluster, row: Row) -> str:
+        return FLUSH_TLS if cluster.certificates and not row.tls else DEFAULT_POLICY[cluster.system]
 
     def await_compiler(self, cluster: Cluster, row: Row) -> None:
         """Repeats the load until the JIT compiler is quiet. If it never is, the measurements are marked as cold."""
         deadline = time.monotonic() + COMPILER_LIMIT_S
         while time.monotonic() < deadline:
-            topic = cluster.create_topic(row.partitions)
-            metrics = Load(self.tools, cluster, row, topic, self.usual_policy(cluster), COMPILER_PASS_S, 1).measure()
+            topic = cluster.create_topic_for(row)
+            metrics = measure(Load(self.tools, cluster, row, topic, self.usual_policy(cluster, row), COMPILER_PASS_S, 1))
             cluster.delete_topic(topic)
             self.log(f"warming up kafka with {row.name}: its compiler takes {metrics.get('compiler_share', 0):.0%}")
             if not metrics.get("cold"):
@@ -181,14 +214,14 @@ class Runner:
                 for name, columns in selection.items():
                     self.run_row(BY_NAME[name], columns)
         finally:
-            self.tools.close()
-            self.discard_all()
+            with self.volume_scope:
+                self.tools.close()
+                self.discard_all()
 
     def run_row(self, row: Row, columns: list[str]) -> None:
         by_system = row.partitions >= MANY_PARTITIONS and not self.run.builds
-        steps = schedule(self.options.systems, columns, self.options.rounds, by_system)
-        self.use_settings([RETENTION_SETTING] if row.retained_bytes else [])
-        if reason := self.obstacle(row):
+        steps = schedule(list(filter(row.runs_on, self.options.systems)), columns, self.options.rounds, by_system)
+        if reason := self.obstacle(row) or self.reconfigure(row):
             for step in steps:
                 self.record(Measurement(row.name, step.system, step.policy, step.round, error=reason, skipped=True))
         elif row.kind in (Kind.MACHINE, Kind.QUIC):
@@ -209,11 +242,23 @@ class Runner:
         for system in list(self.clusters):
             self.discard(system)
 
-    def use_settings(self, settings: list[str]) -> None:
-        """Discards the clusters that run with other settings."""
-        if settings != self.settings:
-            self.settings = settings
-            self.discard_all()
+    def reconfigure(self, row: Row) -> str | None:
+        """Discards the clusters that have other settings or disks. Returns the reason if volumes are unavailable."""
+        settings = [RETENTION_SETTING] if row.retained_bytes else []
+        if (settings, row.on_volumes) == (self.settings, bool(self.volumes)):
+            return None
+        self.discard_all()
+        self.volume_scope.close()
+        self.settings, self.volumes = settings, None
+        if row.on_volumes:
+            options = self.options
+            limits, file_system = volumes.GP3.scaled(options.volume_percent), "xfs" if options.xfs else "ext4"
+            provided = volumes.provided(self.work, limits, file_system, self.run.nodes, options.second_volume or "")
+            try:
+                self.volumes = self.volume_scope.enter_context(provided)
+            except BenchmarkError as error:
+                return self.describe(error)
+        return None
 
     def obstacle(self, row: Row) -> str | None:
         """Why this machine cannot run the row, if it cannot."""
@@ -221,7 +266,7 @@ class Runner:
         needed_bytes = RESERVED_BYTES + 1.5 * row.retained_bytes
         if row.retained_bytes and shutil.disk_usage(self.work).free < needed_bytes:
             return f"needs {needed_bytes / GIB:.0f} GiB of free space in TMPDIR"
-        return throttle.obstacle(self.work, row.disk_operations) if row.disk_operations else None
+        return "needs three nodes" if row.needs_three_nodes and self.run.nodes == 1 else None
 
     def run_machine(self, row: Row) -> None:
         mib, cluster_plane = min(int(100 * self.options.seconds) + 1, 1024), os.environ.get("CLUSTER_PLANE_BIN", "")
@@ -320,18 +365,22 @@ class Runner:
         seconds, detailed = row.seconds or self.options.seconds, bool(self.run.builds)
         load = Load(self.tools, cluster, row, topic, measurement.policy, seconds, lead_in_s, profile, detailed)
         load.awaits_writeback = self.options.lead_in is None and not self.run.builds
-        self.record(replace(measurement, metrics=load.measure()))
+        load.backlog_mib = self.options.backlog or 0
+        self.record(replace(measurement, metrics=measure(load)))
 
     def run_load(self, row: Row, steps: list[Step]) -> None:
         # Kafka's warm-up must not separate the two sides of a ratio.
-        for system in self.options.systems:
+        for system in filter(row.runs_on, self.options.systems):
             first = next(step for step in steps if step.system == system)
             with self.attempt(Measurement(row.name, system, first.policy)):
                 self.warm_up(system, row)
         if row.has_disk_limit:
             limit = Measurement(row.name, "", part=DISK_LIMIT)
             with self.attempt(limit):
-                mib_per_s = machine.disk_limit(self.work, DISK_LIMIT_MIB, row.from_disk)
+                if self.volumes:
+                    mib_per_s = self.run.nodes * self.volumes.limits.bytes / MIB
+                else:
+                    mib_per_s = machine.disk_limit(self.work, DISK_LIMIT_MIB, row.from_disk)
                 self.record(replace(limit, metrics={"mib_per_s": mib_per_s}))
         for index, step in enumerate(steps):
             measurement = Measurement(row.name, step.system, step.policy, step.round)
@@ -346,7 +395,7 @@ class Runner:
         cluster, seconds = self.clusters[measurement.system], self.options.seconds
         lead_in_s = 0.3 * seconds
         if not cluster.kept_topic:
-            self.free_bytes = shutil.disk_usage(self.work).free
+            self.free_bytes = cluster.free_bytes()
             cluster.kept_topic = cluster.create_topic_for(row)
             if row.partitions >= MANY_PARTITIONS:
                 cluster.settle(30)
@@ -356,7 +405,7 @@ class Runner:
             other.settle(2)
         self.measure(row, measurement, cluster.kept_topic, lead_in_s)
 
-        filling_up = shutil.disk_usage(self.work).free < self.free_bytes / 2
+        filling_up = cluster.free_bytes() < self.free_bytes / 2
         if row.partitions >= DISPOSABLE_PARTITIONS[measurement.system] and last_of_system:
             self.discard(measurement.system)
         elif row.partitions < MANY_PARTITIONS or last_of_system or filling_up:
@@ -376,9 +425,6 @@ class Runner:
     def run_lifecycle(self, row: Row, steps: list[Step]) -> None:
         for step in steps:
             measurement = Measurement(row.name, step.system, step.policy, step.round)
-            if row.kind is Kind.FAILOVER and self.run.nodes == 1:
-                self.record(replace(measurement, error="needs three nodes", skipped=True))
-                continue
             with self.attempt(measurement):
                 cluster = self.new_cluster(step.system) if row.kind is Kind.START_UP else self.running(step.system)
                 if row.kind is Kind.START_UP:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from .counters import disk_totals
+from .counters import summed_disk_totals
 from .usage import parse_cpu_seconds, read_field
 
 # A JVM is warm if its compiler takes less than this share of its CPU time.
@@ -20,6 +20,8 @@ COMPILER_THREADS = ("(C1 CompilerThre)", "(C2 CompilerThre)")
 WRITEBACK_WINDOW_S = 2.0
 # In a steady state, the disk takes at least this share of the bytes that are written.
 WRITTEN_SHARE = 0.75
+# A load on a volume stays near its bandwidth, so even a slowly filling page cache would hide the limit.
+WRITTEN_SHARE_ON_VOLUMES = 0.97
 
 
 class Compilers:
@@ -52,12 +54,13 @@ class Compilers:
 class Writeback:
     """Judges whether a load's bytes reach the disk about as fast as they are written."""
 
+    written_share: float = WRITTEN_SHARE
     # The time, the dirty bytes of the machine, and the bytes that the disk has written.
     samples: deque[tuple[float, float, float]] = field(default_factory=deque)
 
-    def sample(self, now: float, directory: Path) -> bool:
+    def sample(self, now: float, disks: list[Path]) -> bool:
         dirty_bytes = 1024 * read_field("/proc/meminfo", "Dirty")
-        return self.add(now, dirty_bytes, disk_totals(directory).get("disk_bytes", 0))
+        return self.add(now, dirty_bytes, summed_disk_totals(disks).get("disk_bytes", 0))
 
     def add(self, now: float, dirty_bytes: float, disk_bytes: float) -> bool:
         """Returns whether that held for the last WRITEBACK_WINDOW_S."""
@@ -66,4 +69,4 @@ class Writeback:
             self.samples.popleft()
         since, dirty_before, disk_before = self.samples[0]
         written, kept = disk_bytes - disk_before, dirty_bytes - dirty_before
-        return now - since >= WRITEBACK_WINDOW_S and written >= WRITTEN_SHARE * (written + kept)
+        return now - since >= WRITEBACK_WINDOW_S and written >= self.written_share * (written + kept)

@@ -43,6 +43,7 @@ def first_line(runs: list[Run], section: str) -> list[str]:
 class Selection(unittest.TestCase):
     def test_an_opt_in_row_runs_only_if_named(self) -> None:
         opt_in = {"scale", "spread-1000", "go-60s", "go-iops-100", "go-iops-e2e-100"}
+        opt_in |= {"volume-6", "volume-100", "volume-1000", "volume-e2e-100"}
         opt_in |= {"share-1-consumer", "share-32-consumers"}
         opt_in |= {f"go-load-{thousands}k" for thousands in (1, 15, 30, 60)}
         self.assertEqual(set(BY_NAME) - set(select(".", ALL_COLUMNS)), opt_in)

@@ -135,7 +135,7 @@ class Counting(unittest.TestCase):
     def test_the_other_builds_turn_is_left_out_of_the_shared_counts(self) -> None:
         totals = [{"packets": total} for total in (0, 10, 1000, 1030, 5000)]
         self.enterContext(mock.patch.object(counters.Counters, "shared_totals", side_effect=totals))
-        counting = counters.Counters([], Path(), None)
+        counting = counters.Counters([], [Path()], None)
         counting.pause_shared()
         counting.resume_shared()
         counting.pause_shared()
@@ -156,7 +156,7 @@ class Counting(unittest.TestCase):
         self.enterContext(mock.patch.dict(os.environ, PATH=str(directory)))
         for _ in ("missing", "failing"):
             with counters.PerfCounter([os.getpid()]) as perf:
-                counting = counters.Counters([os.getpid()], directory, perf)
+                counting = counters.Counters([os.getpid()], [directory], perf)
                 threading.Event().wait(0.01)
                 rates = counting.stop()
             self.assertNotIn("syscalls_per_s", rates)

@@ -1,6 +1,5 @@
-"""Tests of the ratios by round, the share of the disk's limit, the page and the throttle. They change no cgroup."""
+"""Tests of the ratios by round, the share of the disk's limit, and the page."""
 
-import os
 import shutil
 import tempfile
 import unittest
@@ -12,10 +11,16 @@ from .__main__ import parse
 from .machine import DISK_WRITE_PATHS
 from .page import Page, publishable, write_page
 from .report import Report
-from .results import DISK_LIMIT, ETHERNET, BenchmarkError, Measurement, Run, load
-from .rows import CURVE_ROWS, DEFAULT_POLICY, FLUSH_TLS, PAGE_EQUAL_ROWS, PAGE_ROWS
+from .results import DISK_LIMIT, ETHERNET, Measurement, Run, load
+from .rows import (
+    BY_NAME,
+    CURVE_ROWS,
+    DEFAULT_POLICY,
+    FLUSH_TLS,
+    PAGE_EQUAL_ROWS,
+    PAGE_ROWS,
+)
 from .test_benchmark import run_of
-from .throttle import Throttle
 
 DOCS = Path(__file__).parents[2] / "docs" / "benchmarks"
 
@@ -63,7 +68,8 @@ class Publishing(unittest.TestCase):
     def test_the_option_selects_what_the_page_shows(self) -> None:
         unflushed = {name: ["defaults", "no-flush"] for name in ("go-e2e-6", "go-e2e-100")}
         unflushed["go-e2e-6"].append("equal")
-        expected = {name: ["defaults", *["equal"] * (name in PAGE_EQUAL_ROWS)] for name in PAGE_ROWS + CURVE_ROWS}
+        current = [name for name in PAGE_ROWS + CURVE_ROWS if not BY_NAME[name].successor]
+        expected = {name: ["defaults", *["equal"] * (name in PAGE_EQUAL_ROWS)] for name in current}
         self.assertEqual(parse(["--page"]).selection, expected | unflushed)
         self.assertEqual(parse(["5", "2", "3", "go-e2e", "--page"]).selection, unflushed)
 
@@ -136,43 +142,3 @@ class Publishing(unittest.TestCase):
         write_page(load(DOCS / "results.json"), page)
         self.assertEqual(page.read_text(), published)
         self.assertLess(len(published.split()), 2500)
-
-
-class Throttling(unittest.TestCase):
-    """Plans in an imitation of /proc and /sys, in which the directory is on a partition of the disk 8:0."""
-
-    def setUp(self) -> None:
-        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.write("sys/block/sda/dev", "8:0\n")
-        self.write("sys/block/sda/sda1/partition", "1\n")
-        number = self.root.stat().st_dev
-        self.link = self.root / f"sys/dev/block/{os.major(number)}:{os.minor(number)}"
-        self.link.parent.mkdir(parents=True)
-        self.link.symlink_to("../../block/sda/sda1")
-
-    def write(self, name: str, text: str) -> None:
-        (self.root / name).parent.mkdir(parents=True, exist_ok=True)
-        (self.root / name).write_text(text)
-
-    def plan(self, cgroups: str) -> Throttle:
-        self.write("proc/self/cgroup", cgroups)
-        return Throttle.plan(self.root, 3000, self.root)
-
-    def test_version_1_uses_a_child_of_the_own_cgroup(self) -> None:
-        plan = self.plan("7:blkio:/job\n0::/\n")
-        self.assertEqual((plan.home, plan.group.parent), (self.root / "sys/fs/cgroup/blkio/job",) * 2)
-        self.assertEqual(plan.limits["blkio.throttle.write_iops_device"], "8:0 3000")
-
-    def test_version_2_uses_a_sibling(self) -> None:
-        self.write("sys/fs/cgroup/user/cgroup.subtree_control", "cpu io\n")
-        plan = self.plan("0::/user/shell\n")
-        self.assertEqual(plan.group.parent, self.root / "sys/fs/cgroup/user")
-        self.assertEqual(plan.limits, {"io.max": "8:0 riops=3000 wiops=3000"})
-
-    def test_a_missing_controller_or_device_is_the_reason(self) -> None:
-        self.write("sys/fs/cgroup/user/cgroup.subtree_control", "cpu memory\n")
-        with self.assertRaisesRegex(BenchmarkError, "neither the blkio nor the io controller"):
-            self.plan("0::/user/shell\n")
-        self.link.unlink()
-        with self.assertRaisesRegex(BenchmarkError, "not on a block device"):
-            self.plan("7:blkio:/\n")

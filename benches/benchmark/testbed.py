@@ -16,7 +16,9 @@ from .usage import GIB
 PEER_HOST = "192.0.2.1"
 SYSTEM_PATH = "/usr/sbin:/sbin"
 NETWORK_SETUP = f"PATH=$PATH:{SYSTEM_PATH}; ip link set lo mtu 1500 up && ip address add {PEER_HOST}/32 dev lo"
-XFS_MAX_BYTES = 64 * GIB
+IMAGE_MAX_BYTES = 64 * GIB
+# By default, ext4 initializes itself in the background, which would use a volume's bandwidth.
+MKFS_OPTIONS = {"xfs": ["-K"], "ext4": ["-b", "4096", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0"]}
 XFS_NEEDS = "--xfs needs root, a kernel with XFS and loop devices, and direct I/O in TMPDIR"
 
 
@@ -31,17 +33,20 @@ def output_of(*command: str) -> str:
     return done.stdout.strip()
 
 
-def launcher(network: str | None, xfs: bool) -> tuple[list[str], str | None]:
+def launcher(network: str | None, xfs: bool, volumes: bool = False) -> tuple[list[str], str | None]:
     """Returns the words that run a command in new namespaces.
 
     If the user chose no network and the machine allows only loopback, also returns the reason.
     """
-    words = ["unshare", "--mount"] if xfs else []
-    if xfs:
+    words = ["unshare", "--mount"] if xfs or volumes else []
+    if words:
         try:
             output_of(*words, "true")
         except BenchmarkError as error:
-            raise BenchmarkError(f"{XFS_NEEDS}: {error}") from error
+            if xfs:
+                raise BenchmarkError(f"{XFS_NEEDS}: {error}") from error
+            # The rows on volumes then report why they are skipped, and the others run.
+            words = []
     if network == LOOPBACK:
         return words, None
     rights = ["--map-root-user"] if os.geteuid() else []
@@ -75,20 +80,25 @@ def file_system(directory: Path) -> str:
     return output_of("stat", "--file-system", "--format=%T", str(directory))
 
 
-def mount_xfs(directory: Path) -> None:
-    with tempfile.NamedTemporaryFile(dir=directory.parent, prefix="compare-xfs-") as image:
-        # The image is sparse, and must not outgrow the disk.
-        image.truncate(min(int(0.8 * shutil.disk_usage(directory).free), XFS_MAX_BYTES) // GIB * GIB)
+def mount_image(directory: Path, kind: str, size: int) -> None:
+    """Mounts a new file system from a sparse image in TMPDIR. Unmounting it frees the loop device and the image."""
+    with tempfile.NamedTemporaryFile(prefix=f"compare-{kind}-") as image:
+        image.truncate(size)
         device = output_of("losetup", "--find", "--show", "--direct-io=on", image.name)
     try:
         # Otherwise the page cache would hold each byte twice.
         if output_of("losetup", "--noheadings", "--output=DIO", device) != "1":
             raise BenchmarkError("the loop device has no direct I/O")
-        output_of("mkfs.xfs", "-q", "-K", device)
-        output_of("mount", "-t", "xfs", device, str(directory))
+        output_of(f"mkfs.{kind}", "-q", *MKFS_OPTIONS[kind], device)
+        output_of("mount", "-t", kind, device, str(directory))
     finally:
         # The kernel defers this until the device is unmounted.
         output_of("losetup", "--detach", device)
+
+
+def image_bytes(count: int) -> int:
+    """The size at which `count` images cannot outgrow the disk."""
+    return min(int(0.8 * shutil.disk_usage(tempfile.gettempdir()).free / count), IMAGE_MAX_BYTES) // GIB * GIB
 
 
 @contextmanager
@@ -100,7 +110,7 @@ def work_directory(xfs: bool) -> Iterator[tuple[Path, str]]:
             yield directory, file_system(directory)
             return
         try:
-            mount_xfs(directory)
+            mount_image(directory, "xfs", image_bytes(1))
         except BenchmarkError as error:
             raise BenchmarkError(f"{XFS_NEEDS}: {error}") from error
         try:

@@ -1,4 +1,9 @@
-"""Limits the disk operations of the benchmark's own nodes, with a temporary cgroup."""
+"""The cgroup whose rules limit the benchmark's loop devices, including the kernel's write-back to them.
+
+With cgroups version 1, the kernel's threads write from the root group, and each group has a budget of its own. So
+the nodes must be in the root group too, and the rules go there. With version 2, the root takes no rules, but
+write-back is charged to the group that dirtied the file. So this process moves to a new group, which the nodes inherit.
+"""
 
 import os
 from collections.abc import Iterator
@@ -9,61 +14,68 @@ from pathlib import Path
 from .results import BenchmarkError
 
 
-def whole_disk(directory: Path, root: Path) -> str:
-    """The MAJOR:MINOR of the disk that stores `directory`. The kernel does not throttle partitions."""
-    number = directory.stat().st_dev
-    device = (root / f"sys/dev/block/{os.major(number)}:{os.minor(number)}").resolve()
-    if not device.exists():
-        raise BenchmarkError("TMPDIR is not on a block device")
-    return ((device.parent if (device / "partition").exists() else device) / "dev").read_text().strip()
+@dataclass(frozen=True)
+class Limits:
+    """Per second, for reads and for writes each."""
+
+    bytes: int
+    operations: int
+
+    def scaled(self, percent: int) -> Limits:
+        return Limits(self.bytes * percent // 100, self.operations * percent // 100)
 
 
-@dataclass
+# Removes a device's rules.
+UNLIMITED = Limits(0, 0)
+
+
+@dataclass(frozen=True)
 class Throttle:
-    # The cgroup of this process, and the one to create for the nodes.
+    # The cgroup of this process, and the one with the rules. They are the same in version 1.
     home: Path
     group: Path
-    # The content of each of the new cgroup's control files.
-    limits: dict[str, str]
 
     @staticmethod
-    def plan(directory: Path, operations: int, root: Path = Path("/")) -> Throttle:
-        """Limits reads and writes to `operations` per second each. It changes no existing cgroup."""
-        disk, name, mounts = whole_disk(directory, root), f"ottla-compare-{os.getpid()}", root / "sys/fs/cgroup"
+    def find(root: Path = Path("/")) -> Throttle:
+        mounts = root / "sys/fs/cgroup"
         lines = (line.split(":", 2) for line in (root / "proc/self/cgroup").read_text().splitlines())
         paths = {controllers: path.lstrip("/") for _, controllers, path in lines}
         if "blkio" in paths:
-            home = mounts / "blkio" / paths["blkio"]
-            files = (f"blkio.throttle.{kind}_iops_device" for kind in ("read", "write"))
-            return Throttle(home, home / name, dict.fromkeys(files, f"{disk} {operations}"))
+            if paths["blkio"]:
+                raise BenchmarkError("this process is not in the root group of the blkio controller")
+            return Throttle(mounts / "blkio", mounts / "blkio")
         home = mounts / paths.get("", "")
         # In version 2, only the root may have both processes and children with a controller.
         parent = home if home == mounts else home.parent
         enabled = parent / "cgroup.subtree_control"
         if not enabled.exists() or "io" not in enabled.read_text().split():
             raise BenchmarkError("this process has neither the blkio nor the io controller of cgroups")
-        return Throttle(home, parent / name, {"io.max": f"{disk} riops={operations} wiops={operations}"})
+        return Throttle(home, parent / f"ottla-compare-{os.getpid()}")
 
     @contextmanager
-    def applied(self, pids: list[int]) -> Iterator[None]:
+    def entered(self) -> Iterator[None]:
+        """The rules apply to the processes that start inside. They must exit inside, too."""
+        if self.group == self.home:
+            yield
+            return
         self.group.mkdir()
         try:
-            for name, limit in self.limits.items():
-                (self.group / name).write_text(limit)
-            for pid in pids:
-                (self.group / "cgroup.procs").write_text(str(pid))
+            (self.group / "cgroup.procs").write_text(str(os.getpid()))
             yield
         finally:
-            for pid in pids:
+            # This includes the JVMs of clients, which outlive a row.
+            for pid in (self.group / "cgroup.procs").read_text().split():
                 with suppress(ProcessLookupError):
-                    (self.home / "cgroup.procs").write_text(str(pid))
+                    (self.home / "cgroup.procs").write_text(pid)
             self.group.rmdir()
 
-
-def obstacle(directory: Path, operations: int) -> str | None:
-    """Why this machine cannot limit the disk, if it cannot."""
-    try:
-        with Throttle.plan(directory, operations).applied([]):
-            return None
-    except (BenchmarkError, OSError) as error:
-        return f"cannot limit the disk: {error}; it needs root and a cgroup controller for I/O"
+    def rules(self, device: str, limits: Limits) -> dict[Path, str]:
+        """What to write to each control file, for the device MAJOR:MINOR."""
+        if self.group == self.home:
+            return {
+                self.group / f"blkio.throttle.{direction}_{unit}_device": f"{device} {limit}"
+                for direction in ("read", "write")
+                for unit, limit in (("bps", limits.bytes), ("iops", limits.operations))
+            }
+        size, count = limits.bytes or "max", limits.operations or "max"
+        return {self.group / "io.max": f"{device} rbps={size} wbps={size} riops={count} wiops={count}"}

@@ -16,10 +16,7 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
-from confluent_kafka import TopicPartition
-from confluent_kafka.admin import OffsetSpec
-
-from .cluster import RETENTION_SETTING, Build, Cluster, results_of
+from .cluster import RETENTION_SETTING, Build, Cluster
 from .results import BenchmarkError, Metrics
 from .tables import number, table
 from .usage import GIB, MIB, resident_mib
@@ -99,21 +96,6 @@ class TieredCluster(Cluster):
     def metric(self, node: int, prefix: str) -> float:
         lines = self.get(node, "/metrics").splitlines()
         return sum(float(line.split()[-1]) for line in lines if line.startswith(prefix))
-
-    def records(self, topic: str) -> int:
-        request = {TopicPartition(topic, partition.id): OffsetSpec.latest() for partition in self.partitions(topic)}
-        return sum(end.offset for end in results_of(self.admin.list_offsets(request, request_timeout=30)))
-
-    def segments(self, topic: str) -> dict[Path, int]:
-        """The size of each segment of all replicas."""
-        sizes: dict[Path, int] = {}
-        for directory in self.log_directories(topic):
-            # The node may delete the directory, or a segment, at any time.
-            with suppress(FileNotFoundError):
-                for path in directory.glob("*.log"):
-                    with suppress(FileNotFoundError):
-                        sizes[path] = path.stat().st_size
-        return sizes
 
     def local_bytes(self, topic: str) -> int:
         return sum(self.segments(topic).values())

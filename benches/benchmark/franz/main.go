@@ -1,230 +1,143 @@
-// Command franz-load produces or consumes with franz-go until it is killed or its standard input closes.
+// Command franz-load runs the benchmark's loads with franz-go, or over HTTP.
 //
-// The client has its default settings, which include acks=all and idempotence, except that it does not compress,
+// A client has franz-go's default settings, which include acks=all and idempotence, except that it does not compress,
 // and that several producers divide one default buffer between them.
-// Every 50 ms the program prints "progress TOTAL LATENCY...": the records that were acknowledged or consumed so far, and
-// the latencies in microseconds since the previous line. Any error ends it with status 1.
 //
-// With -bursts, the producers wait for a line of standard input, and produce for that many milliseconds. Once every record
-// is acknowledged, the program reports its progress and prints "burst MICROSECONDS". A consumer reads the whole topic.
+// Every 50 ms the program prints "progress TOTAL LATENCY...": the records or operations that have completed so far, and
+// the latencies in microseconds since the previous line. Any error ends it with status 1, and so does a gap in what a
+// consumer reads. It also exits when its standard input closes.
+//
+// The clients work in bursts. Once all their work is acknowledged, the program reports its progress and prints
+// "burst MICROSECONDS".
+//
+//   - By default, one burst lasts until the line "stop" on standard input.
+//   - With -bursts, each line of standard input starts a burst of that many milliseconds.
+//   - A load of a fixed size, such as one with -records, exits after its burst.
 package main
 
 import (
 	"bufio"
-	"context"
-	"crypto/tls"
-	"crypto/x509"
-	"encoding/binary"
 	"flag"
-	"fmt"
 	"log"
-	"math/rand/v2"
 	"os"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kgo"
-)
-
-const (
-	reportInterval = 50 * time.Millisecond
-	// A producer reports the latency of one acknowledgement in this many.
-	ackSampling = 256
-	// With a rate, a value starts with the time of its Produce call.
-	timeBytes = 8
-	// franz-go's default. With this many for each of 16 producers, 800 MB would be in flight, and would be acknowledged
-	// in bursts that are seconds apart.
-	bufferedRecords = 50_000
 )
 
 var (
+	load        = flag.String("load", "", "produce, consume, commit, transact, add-replicas, or an http- load")
 	brokers     = flag.String("brokers", "", "bootstrap servers, separated by commas")
 	topic       = flag.String("topic", "", "an existing topic")
-	producers   = flag.Int("producers", 0, "the number of producing clients; with 0, one client consumes new records")
+	clients     = flag.Int("clients", 1, "the number of clients")
+	records     = flag.Int("records", 0, "the records that all producers write, or that each consumer reads; 0 for no limit")
+	bursts      = flag.Bool("bursts", false, "work only when standard input requests it")
+	caFile      = flag.String("ca", "", "enables TLS, and trusts the certificates in this PEM file")
 	recordBytes = flag.Int("record-bytes", 1024, "the size of a value")
+	valuesFile  = flag.String("values", "", "a file with one value per line, instead of random bytes")
+	keys        = flag.Int("keys", 0, "the number of distinct keys; 0 for random ones")
 	rate        = flag.Int("rate", 0, "records per second and producer; 0 for no limit")
 	lingerMs    = flag.Int("linger-ms", -1, "the producers' linger; negative for franz-go's default")
-	bursts      = flag.Bool("bursts", false, "produce only when standard input requests it")
-	caFile      = flag.String("ca", "", "enables TLS, and trusts the certificates in this PEM file")
+	compression = flag.String("compression", "none", "none, gzip, snappy, lz4 or zstd")
+	leaderAck   = flag.Bool("leader-ack", false, "use acks=1, and therefore no idempotence")
+	syncRecords = flag.Int("sync-records", 0, "send this many records, and wait until they are acknowledged or committed")
+	ackSampling = flag.Int("ack-sampling", 256, "without -sync-records, report the latency of one record in this many")
+	fromStart   = flag.Bool("from-start", false, "consume the whole topic instead of only new records")
+	baseURL     = flag.String("url", "", "the listener for records over HTTP")
 )
 
-type progress struct {
-	records     atomic.Int64
-	mutex       sync.Mutex
-	latenciesUs []int64
-	// Keeps the reports in the order of their totals.
-	reporting sync.Mutex
+// More would overflow the brokers' listen backlog, which is 50 by default.
+const concurrentConnects = 32
+
+// A worker does one client's part of a burst. It returns once stop is set or its records are done, and nothing is in flight.
+type worker func(stop *atomic.Bool)
+
+// loads has the function that prepares each client of a load.
+var loads = map[string]func(index int) worker{
+	"produce":       newProducer,
+	"consume":       newConsumer,
+	"commit":        newCommitter,
+	"transact":      newTransactor,
+	"add-replicas":  newReassigner,
+	"http-produce":  newHTTPProducer,
+	"http-batch":    newHTTPBatchProducer,
+	"http-stream":   newHTTPStreamProducer,
+	"http-range":    newHTTPRangeReader,
+	"http-events":   newHTTPEventReader,
+	"http-consumer": newHTTPConsumer,
 }
 
-func (p *progress) addLatency(latency time.Duration) {
-	p.mutex.Lock()
-	defer p.mutex.Unlock()
-	p.latenciesUs = append(p.latenciesUs, latency.Microseconds())
+// share is the number of -records that one of the producers writes.
+func share(index int) int {
+	return (*records + index) / *clients
 }
 
-func (p *progress) report() {
-	p.reporting.Lock()
-	defer p.reporting.Unlock()
-	p.mutex.Lock()
-	latencies := p.latenciesUs
-	p.latenciesUs = nil
-	p.mutex.Unlock()
-	line := strconv.AppendInt([]byte("progress "), p.records.Load(), 10)
-	for _, latency := range latencies {
-		line = strconv.AppendInt(append(line, ' '), latency, 10)
-	}
-	fmt.Printf("%s\n", line)
-}
-
-func connect(options ...kgo.Opt) *kgo.Client {
-	if *caFile != "" {
-		roots := x509.NewCertPool()
-		pem, err := os.ReadFile(*caFile)
-		if err != nil {
-			log.Fatalf("cannot read -ca: %v", err)
-		}
-		if !roots.AppendCertsFromPEM(pem) {
-			log.Fatalf("%s contains no PEM certificate", *caFile)
-		}
-		options = append(options, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}))
-	}
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(*brokers, ",")...))...)
-	if err != nil {
-		log.Fatalf("cannot create a client: %v", err)
-	}
-	return client
-}
-
-type producer struct {
-	client  *kgo.Client
-	payload []byte
-}
-
-func newProducer() producer {
-	options := []kgo.Opt{kgo.DefaultProduceTopic(*topic), kgo.ProducerBatchCompression(kgo.NoCompression())}
-	if *producers > 1 {
-		options = append(options, kgo.MaxBufferedRecords(max(bufferedRecords / *producers, 1)))
-	}
-	if *lingerMs >= 0 {
-		options = append(options, kgo.ProducerLinger(time.Duration(*lingerMs)*time.Millisecond))
-	}
-	payload := make([]byte, *recordBytes)
-	for index := range payload {
-		payload[index] = byte(rand.Uint32())
-	}
-	return producer{connect(options...), payload}
-}
-
-// produce returns once stop is set and every record is acknowledged.
-func (p producer) produce(done *progress, stop *atomic.Bool) {
-	acknowledged := func(_ *kgo.Record, err error) {
-		if err != nil {
-			log.Fatalf("cannot produce to %s: %v", *topic, err)
-		}
-		done.records.Add(1)
-	}
-	started := time.Now()
-	for sent := 0; sent == 0 || !stop.Load(); sent++ {
-		record := &kgo.Record{Key: binary.BigEndian.AppendUint64(nil, rand.Uint64()), Value: p.payload}
-		if *rate > 0 {
-			due := started.Add(time.Duration(float64(sent) / float64(*rate) * float64(time.Second)))
-			if early := time.Until(due); early > 0 {
-				// A wake-up for each record would take CPU from the brokers.
-				time.Sleep(max(early, time.Millisecond))
-			}
-			record.Value = append([]byte(nil), p.payload...)
-			binary.BigEndian.PutUint64(record.Value, uint64(time.Now().UnixNano()))
-		}
-		promise := acknowledged
-		if sent%ackSampling == 0 {
-			called := time.Now()
-			promise = func(record *kgo.Record, err error) {
-				acknowledged(record, err)
-				done.addLatency(time.Since(called))
-			}
-		}
-		p.client.Produce(context.Background(), record, promise)
-	}
-	if err := p.client.Flush(context.Background()); err != nil {
-		log.Fatalf("cannot produce to %s: %v", *topic, err)
-	}
-}
-
-func burst(all []producer, done *progress, length time.Duration) {
-	var stop atomic.Bool
-	var running sync.WaitGroup
-	started := time.Now()
-	time.AfterFunc(length, func() { stop.Store(true) })
-	for _, one := range all {
-		running.Go(func() { one.produce(done, &stop) })
-	}
-	running.Wait()
-	elapsed := time.Since(started)
-	done.report()
-	done.reporting.Lock()
-	defer done.reporting.Unlock()
-	fmt.Printf("burst %d\n", elapsed.Microseconds())
-}
-
-// consume reads what a producer with a rate writes on the same machine.
-func consume(done *progress) {
-	start := kgo.NewOffset().AtEnd()
-	if *bursts {
-		start = kgo.NewOffset().AtStart()
-	}
-	client := connect(kgo.ConsumeTopics(*topic), kgo.ConsumeStartOffset(start))
-	for {
-		fetches := client.PollFetches(context.Background())
-		now := time.Now()
-		if err := fetches.Err(); err != nil {
-			log.Fatalf("cannot consume %s: %v", *topic, err)
-		}
-		fetches.EachRecord(func(record *kgo.Record) {
-			if len(record.Value) < timeBytes {
-				log.Fatalf("offset %d of partition %d has no send time; use a new topic", record.Offset, record.Partition)
-			}
-			done.addLatency(now.Sub(time.Unix(0, int64(binary.BigEndian.Uint64(record.Value)))))
-			done.records.Add(1)
+// prepare works concurrently, because joining a group or starting a producer takes time. The reports start afterwards.
+func prepare(newWorker func(int) worker) []worker {
+	workers := make([]worker, *clients)
+	var preparing sync.WaitGroup
+	slots := make(chan struct{}, concurrentConnects)
+	for index := range workers {
+		slots <- struct{}{}
+		preparing.Go(func() {
+			workers[index] = newWorker(index)
+			<-slots
 		})
 	}
+	preparing.Wait()
+	go done.reportRepeatedly()
+	return workers
+}
+
+func burst(workers []worker, stop *atomic.Bool) {
+	var running sync.WaitGroup
+	done.startBurst()
+	for _, work := range workers {
+		running.Go(func() { work(stop) })
+	}
+	running.Wait()
+	done.endBurst()
 }
 
 func main() {
 	log.SetFlags(0)
 	log.SetPrefix("error: ")
 	flag.Parse()
-	if *brokers == "" || *topic == "" || *recordBytes < timeBytes || *producers < 0 || *rate < 0 {
-		log.Fatalf("set -brokers and -topic, at least %d for -record-bytes, and no negative count", timeBytes)
+	newWorker := loads[*load]
+	if newWorker == nil || *brokers == "" || *topic == "" {
+		log.Fatal("set -load, -brokers and -topic; -help lists the loads")
 	}
-	var done progress
-	all := make([]producer, *producers)
-	for index := range all {
-		all[index] = newProducer()
-		if !*bursts {
-			go all[index].produce(&done, new(atomic.Bool))
-		}
+	if *recordBytes < timeBytes || min(*clients, *ackSampling) < 1 || min(*records, *keys, *rate, *syncRecords) < 0 {
+		log.Fatalf("set at least %d for -record-bytes, 1 for -clients and -ack-sampling, and no negative count", timeBytes)
 	}
-	if *producers == 0 {
-		go consume(&done)
+	workers := sync.OnceValue(func() []worker { return prepare(newWorker) })
+	var stop atomic.Bool
+	if !*bursts {
+		go func() {
+			burst(workers(), &stop)
+			if !stop.Load() {
+				os.Exit(0)
+			}
+		}()
 	}
-	go func() {
-		for range time.Tick(reportInterval) {
-			done.report()
-		}
-	}()
 	// A load must not outlive the harness, because it would fill the disk.
 	input := bufio.NewScanner(os.Stdin)
 	for input.Scan() {
-		milliseconds, err := strconv.Atoi(input.Text())
-		if err != nil || milliseconds < 1 || !*bursts {
-			log.Fatalf("unexpected input %q; with -bursts, send a positive number of milliseconds", input.Text())
+		milliseconds, _ := strconv.Atoi(input.Text())
+		switch {
+		case *bursts && milliseconds > 0:
+			go func() {
+				var elapsed atomic.Bool
+				prepared := workers()
+				time.AfterFunc(time.Duration(milliseconds)*time.Millisecond, func() { elapsed.Store(true) })
+				burst(prepared, &elapsed)
+			}()
+		case !*bursts && input.Text() == "stop":
+			stop.Store(true)
+		default:
+			log.Fatalf("unexpected input %q; send stop, or with -bursts a positive number of milliseconds", input.Text())
 		}
-		go burst(all, &done, time.Duration(milliseconds)*time.Millisecond)
 	}
-	if err := input.Err(); err != nil {
-		log.Fatalf("cannot read standard input: %v", err)
-	}
+	check(input.Err(), "read standard input")
 }
