@@ -23,7 +23,8 @@ from .usage import MIB
 # The baseline of Amazon's gp3.
 GP3 = Limits(125 * MIB, 3000)
 # A larger transfer counts as several operations. Without a volatile cache, a sync needs no flush request.
-QUEUE_SETTINGS = {"max_sectors_kb": "256", "write_cache": "write through"}
+# The read-ahead is Linux's default. That of a loop device can be megabytes, which Kafka would fill for every index.
+QUEUE_SETTINGS = {"max_sectors_kb": "256", "write_cache": "write through", "read_ahead_kb": "128"}
 LOOP_MAJOR = 7
 # The check of the limits writes for about half a second, to the smallest volume that XFS accepts.
 PROBE_LIMITS, PROBE_BYTES, PROBE_VOLUME_BYTES = Limits(8 * MIB, 3000), 4 * MIB, 320 * MIB
