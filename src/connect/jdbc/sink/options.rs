@@ -229,7 +229,7 @@ pub(super) struct Options {
     lowercases_names: bool,
     included_fields: Vec<String>,
     excluded_fields: Vec<String>,
-    cascade_tables: Vec<String>,
+    pub(super) cascade_tables: Vec<String>,
 }
 
 impl Options {
@@ -345,7 +345,9 @@ impl Options {
     /// Whether an action may change the rows of `table` without events. Its name has a schema and no quotes.
     pub(super) fn cascades_to(&self, table: &str) -> bool {
         let bare = table.split_once('.').map_or(table, |(_, bare)| bare);
-        self.cascade_tables.iter().any(|listed| listed == table || listed == bare)
+        let is_same =
+            |listed: &String| [table, bare].iter().any(|it| it.eq_ignore_ascii_case(listed));
+        self.cascade_tables.iter().any(is_same)
     }
 
     pub(super) const fn dialect(&self) -> Dialect {

@@ -50,7 +50,7 @@ pub(super) struct Statement<'a> {
     pub(super) count: Count,
 }
 
-/// The query of a probe for the one row in `rows`.
+/// The query of a probe for the one row in `rows`. Only [`Probe::Untouched`] takes several.
 pub(super) fn probe<'a>(rows: &'a [&'a Row], probe: Probe, options: &Options) -> Statement<'a> {
     let dialect = options.dialect();
     let row @ Row { table, shape, .. } = rows[0];
@@ -91,6 +91,9 @@ pub(super) fn probe<'a>(rows: &'a [&'a Row], probe: Probe, options: &Options) ->
         Probe::Propagates { to_keys } => propagates_to(&|key| key.is_in_key == to_keys),
         Probe::Reordered => acts_on(&|_| true),
         Probe::Uncounted => acts_on(&|key| !options.cascades_to(&key.child_name)),
+        Probe::Followed => acts_on(&|key| options.cascades_to(&key.child_name)),
+        // The transaction's own ID has the age zero, and those of its savepoints are newer.
+        Probe::Untouched => format!("{old} AND age(t.xmin) > 0"),
         Probe::Finds(_) => format!("{old} OR {new}"),
         Probe::FollowsParent => "false".to_owned(),
     };

@@ -264,6 +264,11 @@ impl Writer<'_> {
                     statements.push(statement::probe(slice::from_ref(row), probe, self.options));
                 }
             }
+            // After a shift, the old key of an echo belongs to another row.
+            let is_counted = !is_echo && counters.is_some_and(|counters| counters.counts(table));
+            let changes = span.changes.get(position).filter(|rows| is_counted && !rows.is_empty());
+            statements
+                .extend(changes.map(|rows| statement::probe(rows, Probe::Untouched, self.options)));
             statements.extend(statement::plan(group, is_echo, session));
             if position + 1 == span.groups.len() {
                 statements.extend(reading(Count::AfterSpan));
@@ -358,9 +363,15 @@ fn rejection(Fault { error, cause }: Fault, rows: &[&Row], effects: &Effects) ->
     if cause == Cause::WrongAction {
         return Ok(Abort::Rejected { error, may_be_incomplete: true, cause });
     }
-    // An action may have given another row the value, which it would not have with suspended keys.
     let has_acted = effects.has_acted() && effects.transaction == rows[0].transaction;
-    let cause = if cause == Cause::Conflict && has_acted { Cause::ForeignKey } else { cause };
+    let cause = match cause {
+        // A row's events can have values that the source's actions had yet to replace. Dividing the
+        // transaction would find no bad record, and commit an action without its events.
+        Cause::ForeignKey if has_acted => Cause::WrongAction,
+        // An action may have given another row the value, which it would not have with suspended keys.
+        Cause::Conflict if has_acted => Cause::ForeignKey,
+        _ => cause,
+    };
     let mut tables: Vec<_> = rows.iter().map(|row| &row.table).collect();
     tables.sort_by_key(|table| table.id);
     tables.dedup_by_key(|table| table.id);
@@ -372,7 +383,7 @@ fn rejection(Fault { error, cause }: Fault, rows: &[&Row], effects: &Effects) ->
         Cause::MissingTable if tables.iter().all(|table| !table.dependencies.runs_code) => {
             return Ok(Abort::TableChanged);
         }
-        Cause::ForeignKey | Cause::DeleteAction => true,
+        Cause::ForeignKey | Cause::DeleteAction | Cause::WrongAction => true,
         Cause::Conflict => tables.iter().any(|table| table.dependencies.has_deferrable),
         Cause::Unsupported => rows.iter().all(|row| row.shape.operation == Operation::Truncate),
         _ => false,

@@ -401,7 +401,7 @@ impl Writer<'_> {
                 true if can_hold && !self.uncommitted.is_open() => Rest::Held,
                 true => Rest::Uncommitted,
             };
-            let (mut error, may_be_incomplete, cause) =
+            let (mut error, may_be_incomplete, mut cause) =
                 match self.attempt(rows, boundary.is_none(), rest).await? {
                     None => continue,
                     Some(Abort::TableChanged) => {
@@ -414,6 +414,10 @@ impl Writer<'_> {
                         (error, may_be_incomplete, cause)
                     }
                 };
+            // Rows that were written with suspended foreign keys may be valid only at the commit.
+            if cause == Cause::ForeignKey && self.uncommitted.has_unchecked_tables() {
+                cause = Cause::WrongAction;
+            }
             let is_action = matches!(cause, Cause::DeleteAction | Cause::WrongAction);
             if boundary.is_none() {
                 let can_wait = may_be_incomplete && can_hold;
@@ -443,6 +447,11 @@ impl Writer<'_> {
                             Some(Abort::TableChanged) => {
                                 return Ok(Some(Stop::TableChanged(first.first_record)));
                             }
+                            Some(Abort::Rejected {
+                                error: own, cause: Cause::WrongAction, ..
+                            }) => {
+                                (error, cause) = (own, Cause::WrongAction);
+                            }
                             Some(_) => must_pause = false,
                         }
                     }
@@ -457,9 +466,9 @@ impl Writer<'_> {
                     error = not_data(error);
                 }
                 if cause == Cause::WrongAction {
-                    let is_divided = rest == Rest::Uncommitted || self.uncommitted.is_open();
-                    let needs_grant =
-                        !may_suspend && !has_triggers && (is_reordered || !is_divided);
+                    // Suspending the foreign keys cannot undo the actions of an earlier batch.
+                    let is_first = !self.uncommitted.is_open();
+                    let needs_grant = !may_suspend && !has_triggers && (is_reordered || is_first);
                     let error = integrity::suggest_for_action(&error, needs_grant, self.options);
                     self.state.failures.push((first.first_record, error));
                     break;
@@ -524,12 +533,12 @@ impl Writer<'_> {
                 Some(_) => {}
             }
         }
-        let updating = (is_one && matches!(cause, Some(Cause::WrongAction | Cause::ForeignKey)))
+        let updating = (is_one && cause == Some(Cause::WrongAction))
             .then(|| actions::without_inserts(rows, self.uncommitted.effects()));
         let Some(rows) = updating.flatten() else { return Ok(abort) };
         Ok(match within(TIMEOUT, self.transact(&rows, Checks::Database, rest)).await? {
-            // The violation is no bad record if the row's delete is still to come.
-            wait @ Some(Abort::Unverified) if cause == Some(Cause::ForeignKey) => wait,
+            // The row's delete may be still to come.
+            wait @ Some(Abort::Unverified) => wait,
             other => other.and(abort),
         })
     }
@@ -537,9 +546,8 @@ impl Writer<'_> {
     /// When to verify the foreign keys that are suspended for rows which have failed because of `cause`.
     fn suspended_checks(&self, rows: &[Row], rest: Rest, cause: Cause) -> Checks {
         // The events of the rows that an action would have reached can be in a later batch.
-        let lacks_events = cause == Cause::WrongAction || self.uncommitted.has_unchecked_tables();
         let may_wait = rest == Rest::Uncommitted && !integrity::awaits_snapshot(rows, self.records);
-        if lacks_events && may_wait { Checks::SinkAtCommit } else { Checks::Sink }
+        if cause == Cause::WrongAction && may_wait { Checks::SinkAtCommit } else { Checks::Sink }
     }
 
     /// Where to divide the rejected rows of one source transaction: close to the middle, but if possible

@@ -60,6 +60,11 @@ pub(in crate::sink) enum Probe {
     Reordered,
     /// The same for a destination without counters. The tables that follow without events are exempt.
     Uncounted,
+    /// Selects the row if its actions would reach such a table, which suspended ones cannot.
+    Followed,
+    /// Selects those of several rows that this transaction has not written. Their events are no result
+    /// of an action.
+    Untouched,
     /// Selects the rows with its key, and with a key change's old key.
     Finds(Event),
     /// Only marks the event of a child, which shows that the source's statement has ended.
@@ -163,7 +168,11 @@ impl Effects {
         };
         probes.extend(is_checked.then_some(Probe::Finds(event)));
         self.inserted.extend((event == Event::Insert).then(|| row.table.root()));
-        if !is_active || !needs_verification(row) {
+        if !needs_verification(row) {
+            return probes;
+        }
+        if !is_active {
+            probes.push(Probe::Followed);
             return probes;
         }
         if is_unverifiable(event, change::reordered(record)) {
@@ -222,8 +231,21 @@ impl Effects {
                 return Err(Fault { error, cause: Cause::WrongAction });
             }
             (Probe::Uncounted, 1..) => {
-                return Err(without_events(&format!("a child of table {}", row.table.name)));
+                let has_action = |key: &&Referrer| key.has_delete_action || key.has_update_action;
+                let children = row.table.dependencies.referrers.iter().filter(has_action);
+                let names = BTreeSet::from_iter(children.map(|key| &*key.child_name));
+                return Err(without_events(&format!("table {}", Vec::from_iter(names).join(" or "))));
             }
+            (Probe::Followed, 1..) => {
+                let error = Error::fatal(format!(
+                    "the source transaction needs suspended foreign keys, but then a child of table {} \
+                     that {CASCADE_TABLES} lists would not follow its parent. Capture that child and \
+                     remove it from the list, or turn off the foreign keys and correct its rows",
+                    row.table.name
+                ));
+                return Err(Fault { error, cause: Cause::WrongAction });
+            }
+            (Probe::Untouched, _) => self.balances.add_untouched(row.table.root(), count),
             (Probe::Cascades { may_be_move }, 1..) => self.note_cascade(row, may_be_move),
             (Probe::Propagates { to_keys: false }, 1..) => self.has_propagated = true,
             (Probe::Propagates { to_keys: true }, 1..) => self.has_changed_keys = true,

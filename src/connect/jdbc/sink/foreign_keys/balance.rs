@@ -19,6 +19,7 @@ use crate::{
         batch::{self, Group},
         options::{Operation, Options},
         row::Row,
+        table::Table,
     },
 };
 
@@ -76,6 +77,10 @@ impl Counters {
         );
         Ok((!tables.is_empty()).then_some(Self { sql, names }))
     }
+
+    pub(in crate::sink) fn counts(&self, table: &Table) -> bool {
+        self.names.contains_key(&table.root())
+    }
 }
 
 /// Consecutive rows, which share no statement with other rows.
@@ -83,6 +88,8 @@ pub(in crate::sink) struct Span<'a> {
     /// Not empty.
     pub(in crate::sink) rows: &'a [&'a Row],
     pub(in crate::sink) groups: Vec<Group<'a>>,
+    /// For each group of a counted span, the updates and deletes. An action's update may precede them.
+    pub(in crate::sink) changes: Vec<Vec<&'a Row>>,
     /// Whether the rows belong to one source transaction, and start at or after one of its actions.
     pub(in crate::sink) is_counted: bool,
 }
@@ -110,14 +117,21 @@ pub(in crate::sink) fn spans<'a>(rows: &'a [&'a Row], effects: &Effects) -> Vec<
     let ends = starts.iter().skip(1).map(|(start, _)| *start).chain([rows.len()]);
     let span = |(&(start, counted), end): (&(usize, Option<i64>), usize)| {
         let rows = &rows[start..end];
-        Span { rows, groups: batch::group(rows.iter().copied()), is_counted: counted.is_some() }
+        let groups = batch::group(rows.iter().copied());
+        let is_change = |row: &&Row| matches!(row.event, Some(Event::Update | Event::Delete));
+        let changes = groups.iter().filter(|_| counted.is_some());
+        let changes = changes.map(|group| group.rows.iter().copied().filter(is_change).collect());
+        Span { rows, changes: changes.collect(), groups, is_counted: counted.is_some() }
     };
     starts.iter().zip(ends).map(span).collect()
 }
 
 /// For each root, the copy's changes less those that the events explain.
 #[derive(Clone, Default)]
-pub(super) struct Balances(BTreeMap<i64, Balance>);
+pub(super) struct Balances {
+    tables: BTreeMap<i64, Balance>,
+    untouched: BTreeMap<i64, i64>,
+}
 
 #[derive(Clone)]
 struct Balance {
@@ -131,15 +145,23 @@ impl Balances {
     /// Precedes a span.
     pub(super) fn start(&mut self, counters: &Counters, reading: &Reading) {
         // An event cannot be the result of a later action.
-        for Balance { unexplained, .. } in self.0.values_mut() {
+        for Balance { unexplained, .. } in self.tables.values_mut() {
             unexplained.updates = unexplained.updates.max(0);
         }
         self.add(counters, reading, -1);
     }
 
+    /// Notes that `count` updates or deletes of the span find rows that no action has changed.
+    pub(super) fn add_untouched(&mut self, root: i64, count: u64) {
+        *self.untouched.entry(root).or_default() += count.cast_signed();
+    }
+
     /// Follows the span that has `rows`.
     pub(super) fn end(&mut self, counters: &Counters, reading: &Reading, rows: &[&Row]) {
         self.add(counters, reading, 1);
+        let untouched = std::mem::take(&mut self.untouched).into_iter();
+        let untouched = untouched.map(|(root, updates)| (root, Change { rows: 0, updates }));
+        self.add(counters, &untouched.collect(), 1);
         for row in rows {
             let Some(balance) = self.of(counters, row.table.root()) else { continue };
             let has_inherited_key = actions::has_inherited_key(row);
@@ -162,13 +184,13 @@ impl Balances {
 
     /// A table in which an action has deleted or changed a row that has no event.
     pub(super) fn without_events(&self) -> Option<&str> {
-        let mut all = self.0.values();
+        let mut all = self.tables.values();
         all.find(|it| it.unexplained.rows < 0 || it.unexplained.updates > 0).map(|it| &*it.name)
     }
 
     /// A table in which a delete may have missed a row whose key an action had changed.
     pub(super) fn with_surplus(&self) -> Option<&str> {
-        let mut all = self.0.values();
+        let mut all = self.tables.values();
         all.find(|it| it.has_inherited_key && it.unexplained.rows > 0).map(|it| &*it.name)
     }
 
@@ -188,6 +210,6 @@ impl Balances {
             unexplained: Change::default(),
             has_inherited_key: false,
         };
-        Some(self.0.entry(root).or_insert_with(new))
+        Some(self.tables.entry(root).or_insert_with(new))
     }
 }

@@ -114,3 +114,59 @@ async fn a_server_that_does_not_count_lets_no_action_reach_a_row() {
     put(&mut task, records).await;
     assert_eq!(db.sql(ORDER_ROWS).await, ["2", "2|2", "2|2"]);
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn events_of_other_rows_do_not_explain_an_action() {
+    const STAFF: &str = "CREATE TABLE pc (id int PRIMARY KEY, boss int, \
+        FOREIGN KEY (boss) REFERENCES pc (id) ON DELETE SET NULL); \
+        INSERT INTO pc VALUES (1, NULL), (2, 1), (3, NULL)";
+    let unrelated = change(1, "pc", "u", 3, &[("boss", int(3))]);
+    for rest in [vec![], vec![delete("pc", 3)], vec![unrelated]] {
+        for (db, mut task) in tasks(STAFF).await {
+            let records = [vec![delete("pc", 1)], rest.clone()].concat();
+            assert_contains(pause(&mut task, &records, false).await, ADVICE);
+            assert_eq!(db.sql("SELECT id FROM pc WHERE boss = 1").await, ["2"]);
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn suspended_foreign_keys_leave_no_listed_table_behind() {
+    // The source keeps the order 1, which needs the suspension, and cascades to the line 2.
+    let order = change(1, "po", "c", 2, &[("cid", int(2))]);
+    let records = [delete("pc", 1), change(1, "pc", "c", 1, &[]), delete("po", 2), order];
+    for db in databases(ORDERS).await {
+        let mut task = start(&db, &DEBEZIUM, &following("PL")).await;
+        assert_contains(pause(&mut task, &records, false).await, "would not follow its parent");
+        assert_eq!(db.sql(ORDER_ROWS).await, UNTOUCHED);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_row_may_refer_twice_to_one_parent() {
+    const AUTHORS: &str = "CREATE TABLE pc (id int PRIMARY KEY); \
+        CREATE TABLE po (id int PRIMARY KEY, a int, b int, \
+            FOREIGN KEY (a) REFERENCES pc (id) ON UPDATE CASCADE, \
+            FOREIGN KEY (b) REFERENCES pc (id) ON UPDATE CASCADE); \
+        INSERT INTO pc VALUES (1); INSERT INTO po VALUES (1, 1, 1)";
+    let update = |b| change(1, "po", "u", 1, &[("a", int(5)), ("b", int(b))]);
+    for (padding, tolerates_errors) in [(0, false), (0, true), (MAX_RECORDS, false)] {
+        let first = [renumbered(), vec![update(1)], vec![tombstone(0); padding]].concat();
+        let end = i64::try_from(first.len()).unwrap();
+        for (index, db) in databases(AUTHORS).await.into_iter().enumerate() {
+            let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+            assert_eq!(try_put(&mut task, first.clone(), tolerates_errors).await, Ok(Vec::new()));
+            let rest = numbered(end, [update(5), next_transaction()]);
+            assert_eq!(task.put(rest, tolerates_errors).await, Ok(Vec::new()));
+            assert_eq!(db.sql("SELECT * FROM po").await, ["1|5|5"], "database {index}");
+        }
+        // Without the privilege, no part of the transaction commits.
+        let (db, mut task) = tasks(AUTHORS).await.swap_remove(0);
+        let records = [first, vec![update(5)]].concat();
+        assert_contains(pause(&mut task, &records, tolerates_errors).await, "replication_role");
+        assert_eq!(db.sql("SELECT * FROM po").await, ["1|1|1"]);
+    }
+}

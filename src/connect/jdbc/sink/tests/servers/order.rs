@@ -131,7 +131,7 @@ async fn a_key_change_is_an_update_wherever_a_put_ends() {
         assert_eq!(task.put(first, false).await, Ok(Vec::new()));
         let consumed = [(partition(), i64::try_from(end).unwrap())].into();
         let durable = task.pre_commit(&consumed).await.unwrap();
-        assert_eq!(durable[&partition()], if end == 3 { 3 } else { 0 });
+        assert_eq!(durable[&partition()], 0);
         assert_eq!(task.put(second, false).await, Ok(Vec::new()));
         let rows = db.sql("TABLE t ORDER BY id").await;
         assert_eq!(rows, ["2|5|kept", "3|2|kept", "5|null|kept", "9|null|kept"]);
