@@ -1,4 +1,4 @@
-//! Compares the rows that the copy's [actions](super::actions) change with the source's events.
+//! Compares the rows that the copy's [actions] change with the source's events.
 //!
 //! If the source's foreign keys are disabled or dropped, a delete or a key change there leaves the
 //! children alone, and the copy's actions must too. PostgreSQL counts the rows that a session changes in

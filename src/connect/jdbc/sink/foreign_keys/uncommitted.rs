@@ -1,5 +1,5 @@
 //! Keeps a database transaction open across batches and `put`s, while its source transaction has
-//! [actions](super::actions) to verify and cannot be [held]. Each batch is then a savepoint.
+//! [actions] to verify and cannot be [held]. Each batch is then a savepoint.
 //!
 //! Invariant: no offset is committed beyond the first record of the open transaction.
 
