@@ -20,6 +20,10 @@ use super::{
 };
 use crate::session::{Dialect, Fault, Session};
 
+/// A transaction's own ID has the age zero, and those of its savepoints are newer. The age of a frozen
+/// row wraps around, and becomes negative too.
+const MIN_OWN_AGE: i32 = -10_000_000;
+
 /// What a statement's row count means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Count {
@@ -92,8 +96,7 @@ pub(super) fn probe<'a>(rows: &'a [&'a Row], probe: Probe, options: &Options) ->
         Probe::Reordered => acts_on(&|_| true),
         Probe::Uncounted => acts_on(&|key| !options.cascades_to(&key.child_name)),
         Probe::Followed => acts_on(&|key| options.cascades_to(&key.child_name)),
-        // The transaction's own ID has the age zero, and those of its savepoints are newer.
-        Probe::Untouched => format!("{old} AND age(t.xmin) > 0"),
+        Probe::Untouched => format!("{old} AND age(t.xmin) NOT BETWEEN {MIN_OWN_AGE} AND 0"),
         Probe::Finds(_) => format!("{old} OR {new}"),
         Probe::FollowsParent => "false".to_owned(),
     };

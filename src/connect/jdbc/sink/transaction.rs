@@ -265,8 +265,8 @@ impl Writer<'_> {
                 }
             }
             // After a shift, the old key of an echo belongs to another row.
-            let is_counted = !is_echo && counters.is_some_and(|counters| counters.counts(table));
-            let changes = span.changes.get(position).filter(|rows| is_counted && !rows.is_empty());
+            let can_probe = !is_echo && counters.is_some_and(|counters| counters.can_probe(table));
+            let changes = span.changes.get(position).filter(|rows| can_probe && !rows.is_empty());
             statements
                 .extend(changes.map(|rows| statement::probe(rows, Probe::Untouched, self.options)));
             statements.extend(statement::plan(group, is_echo, session));

@@ -452,6 +452,12 @@ impl Writer<'_> {
                             }) => {
                                 (error, cause) = (own, Cause::WrongAction);
                             }
+                            // The action has hidden a bad record. Dividing the rows would run it again.
+                            Some(Abort::Rejected { error: own, cause: Cause::Other, .. })
+                                if cause == Cause::WrongAction =>
+                            {
+                                error = own;
+                            }
                             Some(_) => must_pause = false,
                         }
                     }

@@ -230,17 +230,13 @@ impl Effects {
                 ));
                 return Err(Fault { error, cause: Cause::WrongAction });
             }
-            (Probe::Uncounted, 1..) => {
-                let has_action = |key: &&Referrer| key.has_delete_action || key.has_update_action;
-                let children = row.table.dependencies.referrers.iter().filter(has_action);
-                let names = BTreeSet::from_iter(children.map(|key| &*key.child_name));
-                return Err(without_events(&format!("table {}", Vec::from_iter(names).join(" or "))));
-            }
+            (Probe::Uncounted, 1..) => return Err(without_events(&children(row))),
             (Probe::Followed, 1..) => {
                 let error = Error::fatal(format!(
-                    "the source transaction needs suspended foreign keys, but then a child of table {} \
-                     that {CASCADE_TABLES} lists would not follow its parent. Capture that child and \
-                     remove it from the list, or turn off the foreign keys and correct its rows",
+                    "the source transaction needs suspended foreign keys, so the rows of {}, which \
+                     {CASCADE_TABLES} lists, would not follow their parent in table {}. Correct those \
+                     rows yourself after the next step",
+                    children(row),
                     row.table.name
                 ));
                 return Err(Fault { error, cause: Cause::WrongAction });
@@ -380,6 +376,14 @@ pub(super) fn without_events(tables: &str) -> Fault {
          follow its parent, add it to {CASCADE_TABLES}"
     ));
     Fault { error, cause: Cause::WrongAction }
+}
+
+/// Names the tables that the actions of `row` can reach directly.
+fn children(row: &Row) -> String {
+    let has_action = |key: &&Referrer| key.has_delete_action || key.has_update_action;
+    let keys = row.table.dependencies.referrers.iter().filter(has_action);
+    let names: BTreeSet<_> = keys.map(|key| &*key.child_name).collect();
+    format!("table {}", Vec::from_iter(names).join(" or "))
 }
 
 fn row_hash(row: &Row) -> u64 {

@@ -8,7 +8,7 @@
 //! Invariant: at the end of a source transaction, no table has lost more rows than its events delete,
 //! or has had more updates than they explain. The tables in `ottla.cascade.tables` are not counted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_connect_api::Result;
 
@@ -24,9 +24,9 @@ use crate::{
 };
 
 /// Lists each table that an action can change, with the ID and the name of its partition tree's root.
-/// The result is empty if the server does not count.
+/// The last column shows the right to read its system columns. There is no row if the server does not count.
 const TABLES: &str = "
-    SELECT leaf, root, format('%s.%s', nspname, relname)
+    SELECT leaf, root, format('%s.%s', nspname, relname), has_table_privilege(leaf, 'SELECT')
     FROM (SELECT DISTINCT coalesce(pg_partition_root(conrelid)::oid, conrelid) AS root
           FROM pg_constraint
           WHERE confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')) roots
@@ -52,6 +52,8 @@ pub(in crate::sink) struct Counters {
     /// Selects a [`Reading`].
     pub(in crate::sink) sql: String,
     names: BTreeMap<i64, String>,
+    /// The tables and partitions in which the user may read a row's `xmin`.
+    readable: BTreeSet<i64>,
 }
 
 impl Counters {
@@ -62,9 +64,11 @@ impl Counters {
         }
         let tables = client.query(TABLES).await?;
         let (mut leaves, mut roots, mut names) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut readable = BTreeSet::new();
         for table in tables.iter().filter(|table| !options.cascades_to(table.text(2))) {
             leaves.push(table.text(0));
             roots.push(table.text(1));
+            readable.extend(table.number(0).filter(|_| table.text(3) == "t"));
             names.extend(table.number(1).map(|root| (root, table.text(2).to_owned())));
         }
         let sql = format!(
@@ -75,11 +79,12 @@ impl Counters {
             leaves.join(","),
             roots.join(",")
         );
-        Ok((!tables.is_empty()).then_some(Self { sql, names }))
+        Ok((!tables.is_empty()).then_some(Self { sql, names, readable }))
     }
 
-    pub(in crate::sink) fn counts(&self, table: &Table) -> bool {
-        self.names.contains_key(&table.root())
+    /// Whether the table is counted, and a query can tell which of its rows are untouched.
+    pub(in crate::sink) fn can_probe(&self, table: &Table) -> bool {
+        self.readable.contains(&table.id)
     }
 }
 
@@ -139,6 +144,8 @@ struct Balance {
     unexplained: Change,
     /// Whether an action can change the keys of its rows.
     has_inherited_key: bool,
+    /// The deletes of such rows that no insert has followed. Each may start a move between partitions.
+    open_moves: u64,
 }
 
 impl Balances {
@@ -169,9 +176,16 @@ impl Balances {
                 // Its own write, and an action's before it.
                 Some(Event::Update | Event::Echo) => Change { rows: 0, updates: 2 },
                 // An action may have set a null before the source deleted the row.
-                Some(Event::Delete) => Change { rows: -1, updates: 1 },
+                Some(Event::Delete) => {
+                    balance.open_moves += u64::from(has_inherited_key);
+                    Change { rows: -1, updates: 1 }
+                }
                 // It finds its row if an action has made the move between partitions that it completes.
-                Some(Event::Insert) => Change { rows: 1, updates: has_inherited_key.into() },
+                Some(Event::Insert) if balance.open_moves > 0 => {
+                    balance.open_moves -= 1;
+                    Change { rows: 1, updates: 1 }
+                }
+                Some(Event::Insert) => Change { rows: 1, updates: 0 },
                 None => {
                     Change { rows: 0, updates: (row.shape.operation != Operation::Delete).into() }
                 }
@@ -209,6 +223,7 @@ impl Balances {
             name: name.clone(),
             unexplained: Change::default(),
             has_inherited_key: false,
+            open_moves: 0,
         };
         Some(self.tables.entry(root).or_insert_with(new))
     }

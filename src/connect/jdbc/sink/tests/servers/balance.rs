@@ -139,7 +139,7 @@ async fn suspended_foreign_keys_leave_no_listed_table_behind() {
     let records = [delete("pc", 1), change(1, "pc", "c", 1, &[]), delete("po", 2), order];
     for db in databases(ORDERS).await {
         let mut task = start(&db, &DEBEZIUM, &following("PL")).await;
-        assert_contains(pause(&mut task, &records, false).await, "would not follow its parent");
+        assert_contains(pause(&mut task, &records, false).await, "would not follow their parent");
         assert_eq!(db.sql(ORDER_ROWS).await, UNTOUCHED);
     }
 }
@@ -168,5 +168,34 @@ async fn a_row_may_refer_twice_to_one_parent() {
         let records = [first, vec![update(5)]].concat();
         assert_contains(pause(&mut task, &records, tolerates_errors).await, "replication_role");
         assert_eq!(db.sql("SELECT * FROM po").await, ["1|1|1"]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn an_insert_does_not_explain_a_changed_key() {
+    const DETAILS: &str = "CREATE TABLE pc (id int PRIMARY KEY); \
+        CREATE TABLE po (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES pc (id) ON UPDATE CASCADE); \
+        INSERT INTO pc VALUES (1), (2); INSERT INTO po VALUES (1)";
+    let records = [renumbered(), vec![change(1, "po", "c", 2, &[])]].concat();
+    for (db, mut task) in tasks(DETAILS).await {
+        assert_contains(pause(&mut task, &records, false).await, ADVICE);
+        assert_eq!(db.sql("SELECT id FROM po").await, ["1"]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_transaction_that_needs_suspended_keys_names_its_bad_record() {
+    let reload = [delete("pc", 1), change(1, "pc", "c", 1, &[])];
+    let line = |id| change(1, "pl", "c", id, &[("oid_", int(1))]);
+    for db in
+        databases(&format!("{ORDERS}; ALTER TABLE pl ADD CONSTRAINT not_seven CHECK (id <> 7)"))
+            .await
+    {
+        let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+        let records = [&reload[..], &[line(8), delete("pl", 2), line(7)]].concat();
+        assert_contains(pause(&mut task, &records, true).await, "not_seven");
+        assert_eq!(db.sql(ORDER_ROWS).await, UNTOUCHED);
     }
 }
