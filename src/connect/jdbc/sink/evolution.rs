@@ -56,7 +56,8 @@ pub(super) async fn define(
                 let message = format!(
                     "table {name} had rows when the sink added {column}, and no event has their \
                      values; if the source's column has a default or was renamed, update those \
-                     rows in the source"
+                     rows in the source. If the capture has ottla.exact.copy=true, it does that, so \
+                     set the key in this sink too"
                 );
                 (format!("backfill {name}.{column}"), message)
             };
@@ -167,8 +168,9 @@ impl Definer<'_> {
             }
             additions.push(format!("ADD {}", self.column(index, true)?));
             let is_doubtful = may_be_renamed || !explains_older_rows(cell, default(cell, change));
-            // A capture that repairs its tables also does so for such a column.
-            if change.is_captured && is_doubtful && stage.is_none() {
+            // If an exact capture starts no repair for the column, the older rows have null in it.
+            let is_repaired = stage.is_some() || options.is_exact_copy && options.replaces_rows();
+            if change.is_captured && is_doubtful && !is_repaired {
                 doubtful.push(options.column_name(cell.name)?);
             }
         }

@@ -24,6 +24,7 @@ use crate::{
 const PLACEHOLDER: &str = "unavailable.value.placeholder";
 pub(super) const PROGRESS_TABLE: &str = "ottla.progress.table";
 pub(super) const CASCADE_TABLES: &str = "ottla.cascade.tables";
+const EXACT_COPY: &str = "ottla.exact.copy";
 pub(super) const TRUNCATE: &str = "truncate.enabled";
 const FORMER_TABLE: &str = "table.name.format";
 const FORMER_ZONE: &str = "database.time_zone";
@@ -148,6 +149,12 @@ fn debezium(common: ConfigDef) -> ConfigDef {
             "Whether a truncate event empties its table. The default follows delete.enabled.",
         ),
         Key::new(
+            EXACT_COPY,
+            Boolean,
+            "The capture has this key too, so it fills new columns in older rows.",
+        )
+        .default("false"),
+        Key::new(
             CASCADE_TABLES,
             List,
             "The tables without events whose rows follow their parents by the copy's referential actions.",
@@ -230,6 +237,8 @@ pub(super) struct Options {
     included_fields: Vec<String>,
     excluded_fields: Vec<String>,
     pub(super) cascade_tables: Vec<String>,
+    /// Whether the capture repairs a table whose older rows have values in a new column.
+    pub(super) is_exact_copy: bool,
 }
 
 impl Options {
@@ -285,6 +294,7 @@ impl Options {
             included_fields: list(keys.fields),
             excluded_fields: if is_debezium { list("field.exclude.list") } else { Vec::new() },
             cascade_tables: if is_debezium { list(CASCADE_TABLES) } else { Vec::new() },
+            is_exact_copy: is_debezium && config.flag(EXACT_COPY),
             keys,
         };
         if options.key_mode == KeyMode::Kafka && options.key_fields.is_empty() {

@@ -193,6 +193,7 @@ def exact_copy(prefix: str) -> Config:
 def jdbc_sink(prefix: str, schema: str) -> Config:
     return {
         "connector.class": "io.debezium.connector.jdbc.JdbcSinkConnector",
+        "ottla.exact.copy": "true",
         "topics.regex": rf"{prefix}\.{schema}\..*",
         "collection.name.format": "${source.table}",
         "insert.mode": "upsert",

@@ -57,6 +57,21 @@ async fn a_renamed_column_is_reported_until_its_table_is_copied_again() {
     assert_eq!(task.report.take_loss_changes().resolved, [loss_id(r#"backfill "t"."new""#)].into());
 }
 
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_new_column_is_no_problem_if_the_capture_is_exact() {
+    let blob = Data::new(optional(Type::Bytes), Value::Null);
+    for is_exact in [false, true] {
+        for db in databases("").await {
+            let keys = format!("{REPLICA} | ottla.exact.copy={is_exact}");
+            let mut task = start(&db, &DEBEZIUM, &keys).await;
+            let wider = change(2, "t", "c", 2, &[("photo", blob.clone())]);
+            put(&mut task, [change(1, "t", "c", 1, &[]), wider]).await;
+            assert_eq!(problems(&task).is_empty(), is_exact, "{}", problems(&task));
+        }
+    }
+}
+
 async fn check_import(db: &Fixture, key: &str) {
     db.sql(&format!(
         "CREATE TABLE ottla_sink_progress_problems (connector text, {key} text, message text); \
