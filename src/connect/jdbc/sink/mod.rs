@@ -202,9 +202,7 @@ async fn check_tables(
     let progress = Progress::new("", options, History::default()).err();
     let mut problems = Vec::from_iter(progress.map(|error| Problem::new(PROGRESS_TABLE, error)));
     for listed in &options.cascade_tables {
-        let find = async {
-            Ok::<_, Error>(catalog.describe(&client, &TableName::parse(listed, options)?).await?)
-        };
+        let find = async { catalog.describe(&client, &TableName::parse(listed, options)?).await };
         if !matches!(find.await, Ok(Some(_))) {
             let message =
                 format!("the destination has no table {listed}; name each as schema.table");
